@@ -108,12 +108,21 @@ class Watcher:
         record, runs = self._mesh.perform([LoadRun(watch), ListRuns(is_open=True, workflow=self._record.workflow)])
         if not isinstance(record, RunRecord) or record.state is not State.COMPLETED or not isinstance(runs, tuple):
             return 0
-        room = max(0, self._watch.max_parallel - sum(run.scheduled_by == watch for run in runs))
-        for name in self._without_done(names[:room], files):  # Another watcher may have been faster.
+        own = [run for run in runs if run.scheduled_by == watch]
+        keys = [*self._folder.row(names[0])]
+        busy = {tuple(run.arguments.get(key) for key in keys) for run in own}
+        chosen: list[str] = []
+        for name in names:
+            if len(own) + len(chosen) >= self._watch.max_parallel:
+                break
+            if (values := tuple(self._folder.row(name).values())) not in busy:  # The later run must end last.
+                busy.add(values)
+                chosen.append(name)
+        for name in self._without_done(chosen, files):  # Another watcher may have been faster.
             if self._folder.is_unchanged(name, version := files[name].version):
                 self._create_run(run_for(watch, name, version), self._folder.row(name))
                 self._arrivals.note_done(name, version)
-        return len(names[room:])
+        return len(names) - len(chosen)
 
     def _create_run(self, run: RunId, row: Mapping[str, str]) -> None:
         now = time.time()

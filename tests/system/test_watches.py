@@ -103,6 +103,21 @@ def test_watch_waits_for_markers_and_for_a_folder_that_has_gone(mesh: RealMesh, 
     assert scans_of(mesh) == [1, 2]
 
 
+def test_run_for_a_changed_file_starts_after_the_earlier_one(mesh: RealMesh, raw: Path) -> None:
+    mesh.start("a", ["workflow"])
+    mesh.await_ready()
+    (raw / "scan 1.txt").write_text("old")
+    client, script = mesh.client(), mesh.write("reduce.py", REDUCE)
+    plan = client.schedules.watch(raw / "scan $scan.txt", script, {"folder": str(raw)}, quiet_for=0, existing=True)
+    (first,) = eventually(client.runs, "the file has a run")
+    (raw / "scan 1.txt").write_text("newer")
+    eventually(lambda: client.schedules.explain(plan.id).code == "limit_reached", "the second run waits")
+    assert len(client.runs()) == 1
+    mesh.start("b")
+    eventually(lambda: len(client.runs()) == 2, "the second run exists")
+    assert client.runs()[0].created_at >= client.load(first.run).ended_at
+
+
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

@@ -135,7 +135,7 @@ def reason_of(record: RunRecord, status: WatchStatus | None, now: float) -> Reas
     if status.problem:
         return Reason("watch_problem", subject, f"has a problem on node {status.node}: {status.problem}", since)
     if status.queued_count:
-        text = f"waits: limit reached: it has {watch.max_parallel} open runs; files that wait: {status.queued_count}"
+        text = f"waits: limit reached: files that wait for the end of its other runs: {status.queued_count}"
         return Reason("limit_reached", subject, text, since)
     growing = f"; files that are not complete yet: {status.growing_count}" if status.growing_count else ""
     return Reason("watching", subject, f"waits for files, on node {status.node}{growing}", since)
