@@ -123,12 +123,10 @@ class Handle(Generic[T_co]):
     __hash__ = object.__hash__
 
     def __format__(self, spec: str) -> str:
-        return str(self)
+        self._refuse("put into a text", "pass it whole to a task that does this, or print its repr() or .name")
 
     def __str__(self) -> str:
-        if _current.get() is self._wiring:
-            self._refuse("put into a text", "pass it whole to a task that does this, or print its repr() or .name")
-        return repr(self)
+        return format(self) if _current.get() is self._wiring else repr(self)
 
     if not TYPE_CHECKING:  # mypy must report that a handle does not have these.
 

@@ -62,7 +62,7 @@ def test_handle_from_another_dag_is_rejected() -> None:
         (lambda handle: handle == 3, r"compared .*Action\.of"),
         (lambda handle: handle > 3, r"compared .*Action\.of"),
         (list, r"iterated over .*OTHER\.map\(load\(\.\.\.\)\)"),
-        (lambda handle: handle[0], "taken apart .*pass it whole to a task"),
+        (lambda handle: handle[handle], "indexed with another result .*pass both to a task"),
         (lambda handle: handle.size, r"asked for its 'size' .*pass it whole to a task"),
         (lambda handle: 1 + handle * 2, "calculated with .*pass it whole to a task"),
         (lambda handle: f"{handle}", "put into a text .*pass it whole to a task"),

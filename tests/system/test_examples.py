@@ -329,4 +329,4 @@ def test_every_example_has_a_test() -> None:
     """A new example needs a test of its own above."""
     folder = Path(__file__).parents[2] / "meshflow" / "examples"
     tests = {name.removeprefix("test_") for name in globals() if name.startswith("test_")}
-    assert {path.stem for path in folder.glob("*.py")} <= tests
+    assert {path.stem for path in folder.glob("*.py")} <= {*tests, "variants"}  # It needs bwa: see tests/volumes.

@@ -97,10 +97,10 @@ class CallOptions(Struct):
         of_needs = [*NeedOptions.__annotations__]
         known = [field.name for field in fields(self) if field.name != "resources"] + of_needs
         for name in changes:
-            if name not in known:
+            if name not in known and name != "resources":  # It comes with `asdict` of other options.
                 raise TypeError(f"calls have no option {name!r}; there are {', '.join(known)}")
         changed = replace(self, **{name: value for name, value in changes.items() if name not in of_needs})
-        given = self._resources() | {name: value for name, value in changes.items() if name in of_needs}
+        given = changed._resources() | {name: value for name, value in changes.items() if name in of_needs}
         if not given:
             return changed
         split_needs("the call", changed.timeout_s, given)
