@@ -64,8 +64,9 @@ class FunctionStep(Step):
         return super().key_values(data, store) | {f"argument {name}": value for name, value in given.items()}
 
     def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
-        """As for all steps, with its arguments."""
-        return super().cache_inputs(data, store), self.key_values(data, store)
+        """As for all steps, with its arguments, and the row that its result may be."""
+        assert self._bound is not None
+        return super().cache_inputs(data, store), self.key_values(data, store), self._bound.rows.row
 
     def run(
         self,

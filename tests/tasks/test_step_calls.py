@@ -8,6 +8,7 @@ import pytest
 from meshflow import task, workflow
 from meshflow.errors import UsageError, WorkflowDefinitionError
 from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.models.wiring import record_wiring
 from meshflow.packing.submission import pack_dag
 from meshflow.tasks import ContainerTask, ShellTask
@@ -112,3 +113,11 @@ def test_a_star_must_be_behind_the_step_whose_outputs_it_matches() -> None:
 
     with pytest.raises(WorkflowDefinitionError, match=r"'table' reads 'fits/\*.json', and task 'fit' writes"):
         pack_dag("unordered", workflow(volume=LAB)(unordered)())
+
+
+def test_key_in_the_store_has_the_row_that_a_function_passes_on():
+    def inputs(group):
+        (step,) = tasks_of(lambda: task(outputs=["$sample"])(lambda: None)({"sample": "a", "group": group})).values()
+        return step.cache_inputs(step.bind_inputs(MultiTaskData(dataset=TaskData())), None)
+
+    assert inputs(1) == inputs(1) != inputs(2)
