@@ -67,7 +67,8 @@ class Progress:
         """The sentence for the problem of the follower; empty: it has none."""
         self._out = out
         self._err = err
-        self._is_live = err.isatty() and os.environ.get("TERM", "").lower() not in ("dumb", "unknown")
+        self._is_terminal = err.isatty()
+        self._is_live = self._is_terminal and os.environ.get("TERM", "").lower() not in ("dumb", "unknown")
         self._started_at = started_at
         self._silence_s = _SILENCE_S
         self._printed_at = started_at
@@ -189,7 +190,8 @@ class Progress:
     def _outcome(self, event: JobEvent) -> str:
         if event.instances:
             return f"split into {event.instances} {'instance' if event.instances == 1 else 'instances'}"
-        text = colored(_WORDS.get(event.word, event.word))
+        word = _WORDS.get(event.word, event.word)
+        text = colored(word) if self._is_terminal else word
         if event.hostname and event.word not in ("skipped", "noted"):
             text += f" on {event.hostname}"
         if event.duration is not None:
@@ -201,7 +203,12 @@ class Progress:
 
     def _print(self, text: str, now: float) -> None:
         self._printed_at = now
-        echo(f"{now - self._started_at:8.3f} s  {text}", file=self._err)
+        line = f"{now - self._started_at:8.3f} s  {text}"
+        if self._is_terminal or not line.isprintable():
+            echo(line, file=self._err)
+        else:  # There is nothing to wrap or to remove, and a run may have 200,000 such lines.
+            self._err.write(f"{line}\n")
+            self._err.flush()
 
 
 class JsonLines:

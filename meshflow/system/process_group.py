@@ -107,7 +107,7 @@ def running(
         # The shell is used nevertheless, because its exit codes show that a program is missing.
         command = f"exec {shlex.join(command)}"
     with contextlib.ExitStack() as resources:
-        selector = resources.enter_context(selectors.DefaultSelector())
+        selector = resources.enter_context(selectors.PollSelector())  # Unlike epoll, it needs no setup.
         script = None if len(command) < _LONG_CHARS else resources.enter_context(_script(command))
         # Every process of the group inherits the writing end, so its closing tells that the last one has gone.
         lifeline, held = os.pipe()

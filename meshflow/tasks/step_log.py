@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, TextIO
 
-from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError
 from meshflow.tasks.file_names import FileName
 from meshflow.volumes.volume import Volume
@@ -39,7 +38,8 @@ def writing_log(task: str, volume: Volume, folder: Path, key: str) -> Iterator[B
 
 
 def _save(volume: Volume, path: Path, key: str) -> None:
-    from meshflow.volumes.file_types import type_of_name  # Few steps need these.
+    from meshflow.dependencies.observer import observer  # Few steps need these.
+    from meshflow.volumes.file_types import type_of_name
     from meshflow.volumes.storage import Storage
 
     with observer.paused():

@@ -12,7 +12,7 @@ import logging
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
 
@@ -398,8 +398,16 @@ class Staging:
         for known, storage in self._storages:
             if known is volume or known == volume:
                 return storage
-        self._storages.append((volume, Storage(volume, self._access)))
-        return self._storages[-1][1]
+        is_shared = self._access is Access.STAMPS and not volume.options
+        storage = _stamp_reader(volume.name, volume.url) if is_shared else Storage(volume, self._access)
+        self._storages.append((volume, storage))
+        return storage
+
+
+@lru_cache(maxsize=16)
+def _stamp_reader(name: str, url: str) -> Storage:
+    """One for all rows of a split. It only looks at files, and finds none if its folder has gone."""
+    return Storage(Volume(name, url), Access.STAMPS)
 
 
 def _lies_in(folder: str, key: str) -> bool:

@@ -74,6 +74,9 @@ def _remove_entry(name: str, parent: int, *, is_folder: bool) -> None:
     if not is_folder:
         os.unlink(name, dir_fd=parent)
         return
+    with suppress(OSError):  # The folders of outputs are empty by now.
+        os.rmdir(name, dir_fd=parent)
+        return
     folder = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY, dir_fd=parent)
     try:
         _remove(name, folder, parent)
