@@ -16,6 +16,7 @@ from meshflow.protocol.resources import (
     amounts_of,
     lacking,
     size_text,
+    total_of,
 )
 
 
@@ -52,6 +53,20 @@ def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortf
     """The same for these living members."""
     serving = [member for member in members if queue in member.queues and not member.is_draining]
     return shortfall(needs, queue, [(member.name, member.resources) for member in serving])
+
+
+def kept_by_parent(needs: str, queue: str, granted: str, members: Sequence[Member]) -> str:
+    """What a job needs of the `granted` amounts of the task that waits for it, if no other node can help; otherwise
+    empty."""
+    kept = {name: count for name, count in amounts_of(granted).items() if name not in (CPUS, DURATION)}
+    homes = [member for member in members if not lacking(kept, total_of(member))]
+    fitting = [
+        member for member in members if queue in member.queues and not lacking(amounts_of(needs), total_of(member))
+    ]
+    if len(homes) != 1 or fitting != homes:
+        return ""
+    left = {name: count - kept.get(name, 0) for name, count in total_of(homes[0]).items()}
+    return " and ".join(amount_text(name, amounts_of(needs)[name]) for name in lacking(amounts_of(needs), left))
 
 
 def _similar(name: str, offered: list[str]) -> str:

@@ -123,6 +123,11 @@ class Caller:
         """The queues and needs of the calls that fit no node."""
         return self._dispatcher.with_needs.unmet
 
+    @property
+    def wanted(self) -> list[tuple[str, str]]:
+        """The queues and needs of all calls with needs that wait."""
+        return self._dispatcher.with_needs.wanted
+
     # --- what the client wants ---
 
     def add(self, calls: Sequence[Call], code: bytes) -> None:

@@ -98,6 +98,11 @@ class NeedsQueue:
         """The queues and needs of the jobs that fit no node."""
         return [(line.queue, line.needs) for line in self._all_lines() if not line.nodes]
 
+    @property
+    def wanted(self) -> list[tuple[str, str]]:
+        """The queues and needs of all jobs."""
+        return [(line.queue, line.needs) for line in self._all_lines()]
+
     def _all_lines(self) -> Iterator[_Line]:
         return (line for lines in self._lines.values() for line in lines.values())
 

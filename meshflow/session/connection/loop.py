@@ -36,6 +36,7 @@ from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import LargeResult
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId, calls_of
+from meshflow.models import job_needs
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
@@ -562,7 +563,7 @@ class ClientLoop:
             )
 
     def _warn_of_needs(self) -> None:
-        """Say it once if calls wait that fit no node."""
+        """Say it once if calls wait that fit no node, or none beside the task that has made them."""
         unmet = self._caller.unmet
         if unmet and self._unmet.isdisjoint(unmet):
             from meshflow.core.shortfall import shortfall_among  # Few programs need it.
@@ -571,6 +572,12 @@ class ClientLoop:
             if lack := shortfall_among(needs, queue, self._members):
                 _LOG.warning("a call waits: it %s; start such a node: %s", lack.text, lack.fix)
         self._unmet.update(unmet)
+        for queue, needs in {*self._caller.wanted} - self._unmet if job_needs.granted else ():
+            from meshflow.core.shortfall import kept_by_parent
+
+            if kept := kept_by_parent(needs, queue, job_needs.granted, self._members):
+                self._unmet.add((queue, needs))
+                _LOG.warning("a call needs %s, which this task keeps; lower the needs of one, or add a node", kept)
 
 
 class Wakeup:

@@ -1,0 +1,22 @@
+"""Calls that need what the task keeps which waits for them."""
+
+import pytest
+
+from meshflow.core.shortfall import kept_by_parent
+from tests.core.builders import ANN, BOB, member
+
+LARGE, SMALL = member(ANN, resources="cpus=2 memory=300 detector=1"), member(BOB, resources="cpus=2 memory=100")
+
+
+@pytest.mark.parametrize(
+    ("needs", "granted", "kept"),
+    [
+        ("memory=200", "memory=200", "200 bytes of memory"),
+        ("detector=1", "cpus=1 detector=1", "detector=1"),
+        ("memory=100", "memory=250", ""),  # The other node can run it.
+        ("cpus=2 memory=150", "cpus=2 memory=150", ""),  # The task lends its cpus.
+        ("memory=250", "memory=100", ""),  # The task may be on the other node.
+    ],
+)
+def test_call_is_blocked_only_if_no_node_has_room_beside_its_parent(needs, granted, kept):
+    assert kept_by_parent(needs, "task", granted, [LARGE, SMALL]) == kept
