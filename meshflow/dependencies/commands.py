@@ -40,6 +40,7 @@ _OUTPUT = re.compile(
 _COMMAND = re.compile(r"[^;&|()`\n]+")
 _QUOTED = re.compile(r""""([^"\n]+)"|'([^'\n]+)'""")
 _WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
+_ABSOLUTE = re.compile(r"/(?<![\w./]/)[\w.]")
 _GUARD = re.compile(r"_meshflow_save\(\) .*? URG;")
 """What `tasks/pipes.py` puts before a command."""
 _VALUE = re.compile(r"_meshflow_\d+=(\w[\w./-]*); ")
@@ -47,6 +48,7 @@ _VALUE = re.compile(r"_meshflow_\d+=(\w[\w./-]*); ")
 _VARIABLE = re.compile(r"\$\w+")
 _PATTERN = re.compile(r"(?:[\w~/.][\w./*-]*)?\*[\w*-]*\.[A-Za-z]\w*|[\w~/.][\w./-]*/[\w-]*\*")
 """`raw/*.txt` or `raw/*`, but no product."""
+_PROGRAM = re.compile(r"\w[\w.+-]*")
 _PYTHON = re.compile(r"python[\d.]*|ipython|jupyter.*|papermill|.*\.py")
 _IMPORTED = re.compile(r"(?:import|from) +\.*([\w.]+)")
 
@@ -59,8 +61,8 @@ _LISTS = (".txt", ".list", ".lst", ".fofn", ".tsv", ".csv", ".yaml", ".yml", ".j
 _SAMPLED_WORDS, _MAX_LISTED = 40, 10_000
 """A text is a list of files if one of its first words names a file."""
 
-_programs_by_shape: dict[tuple[object, ...], dict[str, None]] = {}
-"""Reading a command takes a fifth of the time that a short step costs."""
+_programs_by_shape: dict[tuple[object, ...], tuple["CommandPaths", list[str]]] = {}
+"""With the texts that it names in its working folder. Reading a command takes a fifth of the time of a short step."""
 
 
 class CommandPaths(NamedTuple):
@@ -76,6 +78,10 @@ class CommandPaths(NamedTuple):
     """Files to which it appends."""
     outputs: dict[str, None]
     """Paths of which the command shows that it writes them."""
+    absolute: dict[str, None]
+    """Those of `paths` that it spells out, so that their absence counts too."""
+    shadows: dict[str, None]
+    """The free places in `PATH` where a new program would be found before one that it starts."""
 
 
 def has_python(referenced: CommandPaths) -> bool:
@@ -91,12 +97,15 @@ def is_interpreter(path: str) -> bool:
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> CommandPaths:
     """What the command with these arguments names, if it starts in this folder with these variables."""
     shape = _shape(arguments, folder, environment)
-    if (programs := _programs_by_shape.get(shape)) is not None:
-        return CommandPaths({}, programs, {}, {}, {})
+    programs, texts = _programs_by_shape.get(shape, (None, ()))
+    if programs is not None and not any(_absolute_words(folder + name) for name in texts):
+        return programs
     reader = _read_command(arguments, folder, environment)
     if shape and reader.names_only_programs():
         _programs_by_shape.clear()
-        _programs_by_shape[shape] = reader.referenced.code
+        texts = [path.removeprefix(folder) for path in reader.staged_texts()]
+        programs = CommandPaths({}, reader.referenced.code, {}, {}, {}, {}, reader.referenced.shadows)
+        _programs_by_shape[shape] = programs, texts
     return reader.referenced
 
 
@@ -108,7 +117,8 @@ def _shape(arguments: Sequence[str], folder: str, environment: Mapping[str, str]
 
     def without_data(found: re.Match[str]) -> str:
         path = f"{folder}/{found[1]}"
-        return found[0] if ".." in found[1] or _has_script_name(path) or os.access(path, os.X_OK) else ""
+        is_code = _has_script_name(path) or os.access(path, os.X_OK)
+        return found[0] if ".." in found[1] or is_code or _absolute_words(path) else ""
 
     return arguments[0], _VALUE.sub(without_data, arguments[2]), *environment.items(), int(time.monotonic())
 
@@ -133,12 +143,10 @@ def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[st
     return reader
 
 
-def _which(name: str, folders: str) -> str | None:
-    """As `shutil.which`, in a fraction of its time."""
-    for folder in folders.split(":"):
-        if os.access(path := f"{folder or '.'}/{name}", os.X_OK) and states.kind_of(states.status_of(path)) == FILE:
-            return path
-    return None
+def _absolute_words(path: str) -> list[str]:
+    """The absolute paths in a file that may be a list of files."""
+    text = _read_text(path) if path.endswith(_LISTS) else ""
+    return [word for word in _WORD.findall(text) if word[0] == "/"] if _ABSOLUTE.search(text) else []
 
 
 def _read_text(path: str) -> str:
@@ -160,23 +168,37 @@ def _text_of(path: str, *_identity: int) -> str:
 
 class _CommandParser:
     def __init__(self, folder: str, environment: Mapping[str, str]) -> None:
-        self.referenced = CommandPaths({}, {}, {}, {}, {})
+        self.referenced = CommandPaths({}, {}, {}, {}, {}, {}, {})
         self._folders = {folder: None}
         """All folders from which a relative path may start."""
         self._environment = environment
 
     def names_only_programs(self) -> bool:
         """Whether all that counts are installed programs, which are no scripts."""
-        paths, code, *others = self.referenced
+        paths, code, *others, _ = self.referenced
         is_plain = len(self._folders) == 1 and not any(map(_read_text, code))
         is_installed = not any(dependency_name(path) or "/meshflow-" in path for path in code)
         return (
             is_plain and is_installed and not any(dependency_name(path) for each in (paths, *others) for path in each)
         )
 
+    def staged_texts(self) -> list[str]:
+        """What it names in the working folder of a step, and may be a list of files."""
+        return [path for path in self.referenced.paths if path.endswith(_LISTS) and "/meshflow-step-" in path]
+
+    def _which(self, name: str) -> str:
+        """The path of a program, or else its name. Notes the places before it."""
+        for folder in self._environment.get("PATH", os.defpath).split(":"):
+            kind = states.kind_of(states.status_of(path := f"{folder or '.'}/{name}"))
+            if kind == FILE and os.access(path, os.X_OK):
+                return path
+            if not kind and path[0] == "/" and _PROGRAM.fullmatch(name):
+                self.referenced.shadows.update(dict.fromkeys(filter(dependency_name, [os.path.normpath(path)])))
+        return name
+
     def add_program(self, word: str) -> None:
         if "/" not in word:
-            word = _which(word, self._environment.get("PATH", os.defpath)) or word
+            word = self._which(word)
         for path in self._resolve(word):
             if states.kind_of(states.status_of(path)) == FILE:
                 self._add_code(path)
@@ -190,6 +212,8 @@ class _CommandParser:
                 self._add_code(path)
             else:
                 self.referenced.paths[path] = None
+                if word[0] in "/~":
+                    self.referenced.absolute[path] = None
 
     def add_text(self, text: str, *, is_shell: bool) -> None:
         if not is_shell:
@@ -220,6 +244,8 @@ class _CommandParser:
 
     def add_related(self) -> None:
         """Add the files to which the named ones lead."""
+        for words in map(_absolute_words, self.staged_texts()):
+            self._add_listed(words)
         if not any(map(dependency_name, self.referenced.paths)):  # As for most steps with files.
             return
         names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
@@ -234,8 +260,12 @@ class _CommandParser:
                     self.referenced.paths[f"{folder}/{name}"] = None
             if path.endswith(_LISTS) and 0 < len(words := _WORD.findall(_read_text(path))) <= _MAX_LISTED:
                 self._folders[folder] = None
-                if any(map(self._is_file, words[:_SAMPLED_WORDS])):
-                    self.referenced.paths.update((each, None) for word in words for each in self._resolve(word))
+                self._add_listed(words)
+
+    def _add_listed(self, words: Sequence[str]) -> None:
+        if len(words) <= _MAX_LISTED and any(map(self._is_file, words[:_SAMPLED_WORDS])):
+            self.referenced.paths.update((each, None) for word in words for each in self._resolve(word))
+            self.referenced.absolute.update((os.path.normpath(word), None) for word in words if word[0] == "/")
 
     def _is_file(self, word: str) -> bool:
         return any(states.kind_of(states.status_of(path)) == FILE for path in self._resolve(word))

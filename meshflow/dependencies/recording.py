@@ -60,6 +60,8 @@ class Recording:
         """What it has looked at although it was made only after its start, by name."""
         self._initial_states: dict[str, str] = {}
         """The states of the paths that programs may change."""
+        self._absolute: dict[str, None] = {}
+        """Those of them whose absence counts too."""
         self._folders: dict[str, None] = {}
         """The folders in which programs may write."""
         self._too_large: dict[str, None] = {}
@@ -127,6 +129,8 @@ class Recording:
         """The attempt is about to start a command in a folder. Returns whether it names something below that."""
         self.has_programs = True
         self._outputs |= referenced.outputs
+        self._absolute |= referenced.absolute
+        self.events += [Dependency(Kind.EXISTS, dependency_name(path), ABSENT) for path in referenced.shadows]
         for path in referenced.code:
             if dependency_name(path):
                 self.add_read(path)
@@ -248,6 +252,8 @@ class Recording:
                 yield Dependency(Kind.WROTE, name, FILE if before else ABSENT)
             elif before:
                 yield Dependency(Kind.READ, name, before)
+            elif path in self._absolute and path not in self._outputs:
+                yield Dependency(Kind.EXISTS, name, ABSENT)
 
     def _program_outputs(self) -> Iterator[Dependency]:
         """The files that programs have made below an output, or whose names begin with a word that is no path."""

@@ -1,4 +1,4 @@
-"""The checksums of files on volumes, which are read again only if their *stamp* differs: their size and times.
+"""The checksums of files on volumes, which are read again only if their *stamp* differs: size, times and inode.
 
 A process remembers what it has read or written. For a large file, a note below `.meshflow/checksums/` tells all others.
 
@@ -58,8 +58,8 @@ def recall(url: str) -> FileState | None:
 
 def stamp_of(found: Mapping[str, Any]) -> str:
     """The stamp of a file with these properties of fsspec; empty if they do not show changes."""
-    if "ctime_ns" in found:  # Programs can set the other time to any value.
-        return f"{found['size']}:{found['mtime_ns']}:{found['ctime_ns']}"
+    if "ctime_ns" in found:  # Programs can set the other time. Files that were made together have the same times.
+        return f"{found['size']}:{found['mtime_ns']}:{found['ctime_ns']}:{found['ino']}"
     if tag := found.get("ETag"):
         return f"{found['size']}:{tag}"
     changed_at = found.get("mtime")

@@ -316,3 +316,52 @@ def test_step_that_is_killed_after_it_has_written_its_output_runs_again(new: Pro
     assert new.client.submit(new.top / "survey.py").wait(PATIENCE_S) is State.FAILED
     assert new.plan()["clean[0]"] == "run: it has no receipt"
     assert not (new.top / "clean").exists()
+
+
+def test_swapped_files_with_the_same_size_and_times_are_read_again(new: Project) -> None:
+    first, second = files = [new.top / name / "x.txt" for name in ("first", "second")]
+    for file in files:
+        file.parent.mkdir()
+    for _ in range(1000):  # Until both are written within one tick of the clock.
+        for file in files:
+            file.unlink(missing_ok=True)
+        for file, data in zip(files, (b"left", b"rite"), strict=True):
+            os.write(number := os.open(file, os.O_WRONLY | os.O_CREAT, 0o644), data)  # After `open`, times are finer.
+            os.close(number)
+        if len({(each.stat().st_mtime_ns, each.stat().st_ctime_ns) for each in files}) == 1:
+            break
+    (new.top / "current").symlink_to(first.parent)
+    use_step(new, '"cat current/x.txt > out", inputs=["current/x.txt"]')
+    assert (new.run(), new.run()) == ({"step": 1}, {})
+    (new.top / "current").unlink()
+    (new.top / "current").symlink_to(second.parent)
+    assert new.run() == {"step": 1}
+    assert (new.top / "out").read_text() == "rite"
+
+
+def use_step(project: Project, arguments: str) -> None:
+    """Make its workflow one `ShellTask` with the output `out`."""
+    start = SCRIPT.partition("clean = ")[0] + '@workflow(volume=Volume("lab", HERE), cache=True)\ndef survey():\n'
+    (project.top / "survey.py").write_text(f'{start}    ShellTask("step", {arguments}, outputs=["out"])()\n')
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        '"cut -d, -f2 sheet.csv | xargs cat > out || true", inputs=["sheet.csv"]',
+        '"cut -d, -f2 $sheet | xargs cat > out || true", inputs={"sheet": "sheet.csv"}',
+        'f"cat {HERE}/bin/uname > out || true"',
+        '"uname > out", env={"PATH": f"{HERE}/bin:/usr/bin:/bin"}',
+    ],
+    ids=["listed", "listed by a value", "named", "earlier in PATH"],
+)
+def test_file_that_appears_where_a_command_looks_runs_it_again(new: Project, arguments: str) -> None:
+    (late := new.top / "bin/uname").parent.mkdir()
+    (new.top / "sheet.csv").write_text(f"a,{new.top}/raw/a.txt\nb,{late}\n")
+    use_step(new, arguments)
+    assert (new.run(), new.run()) == ({"step": 1}, {})
+    for word in ("early", "later"):
+        late.write_text(f"#!/bin/sh\necho {word}\n")
+        late.chmod(0o755)
+        assert new.run() == {"step": 1}
+        assert word in (new.top / "out").read_text()
