@@ -87,7 +87,7 @@ class Inspector:
 
 
 def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
-    return dependency.kind in ON_VOLUMES or (
+    return dependency.kind in (*ON_VOLUMES, Kind.VARIABLE) or (
         is_remote and dependency.kind in ON_DISK and dependency.name.startswith("/")
     )
 

@@ -5,11 +5,13 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from meshflow.dependencies import states
+from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion, stream_dependency
 from meshflow.protocol.dependencies import Dependency, Kind, decode
 from meshflow.sources import program
 
-ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE)
+ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE, Kind.VARIABLE)
+"""What a process can look at on its own host."""
 ON_VOLUMES = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 
 
@@ -21,14 +23,16 @@ class RecordedResult(NamedTuple):
 
     def is_valid(self, code: bytes, identity: str) -> bool:
         """Whether the program that sends this pickled function would get the same result now, for a call whose random
-        numbers have this identity."""
-        found = decode(self.record).dependencies
+        numbers have this identity. It does not know the environment variables of the nodes."""
+        found = [each for each in decode(self.record).dependencies if each.kind is not Kind.VARIABLE]
         others = [each for each in found if each.kind is not Kind.STREAM or each.name != identity]
         return are_valid_locally(others, CodeVersion.from_snapshot(None, program.origin_of(code)))
 
 
 def current_state(dependency: Dependency, code: CodeVersion) -> str:
     """The current state of a dependency of one of the kinds `ON_DISK`."""
+    if dependency.kind is Kind.VARIABLE:
+        return variable_state(dependency.name)
     path = code.path_of(dependency.name)
     match dependency.kind:
         case Kind.MODULE:

@@ -27,6 +27,7 @@ _MAX_RETAINING = 200
 """After so many tasks have left something in modules, the records of further tasks would grow too large."""
 
 _INHERITED = (
+    Kind.VARIABLE,
     Kind.MODULE,
     Kind.READ,
     Kind.EXISTS,

@@ -32,6 +32,7 @@ from urllib.parse import unquote, urlsplit
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
+from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, dependency_name, encode_record, stream_dependency
@@ -51,6 +52,7 @@ _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
 _INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
+_LOOKUPS = frozenset(("get", "getenv", "__contains__"))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_PATH = 4096
 _IGNORED_PACKAGES = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys", "functools", "copyreg"))
@@ -103,6 +105,8 @@ class Observer:
         self._packages: dict[str, None] = {}
         """The installed packages that tasks of this run have imported here."""
         self._new_packages: list[Dependency] = []
+        self._variables: dict[bytes, bytes] = {}
+        """The environment of the node."""
         self._pid = 0
         self._forks: int | None = None
         """A file in which the processes that the task has forked write their events."""
@@ -128,6 +132,7 @@ class Observer:
             return
         self._is_prepared = True
         self._compiled.set_baseline()
+        self._variables = dict(os.environb)
         for name, handler in (("stat", self._on_status), ("lstat", self._on_status), ("readlink", self._on_link)):
             original = getattr(os, name)
             setattr(os, name, wrapped := self._wrap(original, handler, "os"))
@@ -157,6 +162,8 @@ class Observer:
 
         sys.addaudithook(audit_hook)
         _posixsubprocess.fork_exec = self._wrap(_posixsubprocess.fork_exec, self._on_spawn, "_posixsubprocess")
+        variables: Any = type(os.environ)
+        variables.__getitem__ = self._wrap_lookup(variables.__getitem__)
         builtins.__import__ = self._wrap_import(builtins.__import__)
         _IMPORTLIB._gcd_import = self._wrap_import_module(_IMPORTLIB._gcd_import)
 
@@ -284,6 +291,12 @@ class Observer:
         elif self._muted is not None:
             self._muted.events += found
 
+    def record_variable(self, name: str) -> None:
+        """The task uses an environment variable. Values that the script or the step has set are in its fingerprint."""
+        recording, key = self._recording or self._muted, os.fsencode(name)
+        if recording is not None and not is_of_host(name) and os.environb.get(key) == self._variables.get(key):
+            recording.events.append(variable_dependency(name))
+
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
         if self._recording is not None:
@@ -362,6 +375,24 @@ class Observer:
             if self._recording is not None and not frames.is_standard(sys._getframe(1)):
                 self._handle(self._on_path, (path,))
             return path
+
+        return update_wrapper(call, original)
+
+    def _wrap_lookup(self, original: Callable[..., Any]) -> Any:
+        def call(variables: object, name: object) -> object:
+            if self._recording is not None and type(name) is str:
+                frame = sys._getframe().f_back
+                while frame is not None and frame.f_code.co_name in _LOOKUPS and frames.is_standard(frame):
+                    frame = frame.f_back
+                if (
+                    frame is not None and name in frame.f_code.co_consts
+                ):  # A copy of the environment looks up all names.
+                    self._handle(self._on_variable, (frame, name))
+            try:
+                return original(variables, name)
+            except BaseException as exc:
+                exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
+                raise
 
         return update_wrapper(call, original)
 
@@ -514,6 +545,10 @@ class Observer:
                 self._current.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
                 if frames.is_library(caller):
                     self._record_path(absolute)
+
+    def _on_variable(self, _: FrameType | None, reader: FrameType, name: str) -> None:
+        if not frames.is_library(reader) and not frames.module_of(reader).startswith("meshflow."):
+            self.record_variable(name)
 
     def _on_getcwd(self, frame: FrameType | None) -> None:
         if not frames.is_library(next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)):

@@ -61,6 +61,8 @@ class Kind(StrEnum):
     """A log. It has no state."""
     CWD = "cwd"
     """The current folder, from which the attempt has used a relative path. It has no state."""
+    VARIABLE = "variable"
+    """An environment variable of the node: a digest of its value, or `ABSENT`."""
     INPUT = "input"
     """A file on the volume in `detail`: its checksum."""
     INPUTS = "inputs"
@@ -173,6 +175,8 @@ def reason_of(dependency: Dependency, state: str, entry: str = "") -> str:
     if kind in (Kind.LISTED, Kind.INPUTS) and entry:
         is_new = entry.removeprefix(f"{name.rstrip('/')}/" if kind is Kind.LISTED else "") in state.split("\n")
         return f"{'its input ' * (kind is Kind.INPUTS)}{_display_name(kind, entry)} is {'new' if is_new else 'gone'}"
+    if kind is Kind.VARIABLE:
+        return f"the environment variable {name} has changed"
     if kind is Kind.RUN:
         return state
     if kind is Kind.UNKNOWN or state.startswith("?"):

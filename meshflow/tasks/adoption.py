@@ -9,6 +9,7 @@ from types import FunctionType
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.check import current_state
+from meshflow.dependencies.environment import variable_dependency
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.recording import Recording
@@ -16,6 +17,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.protocol.dependencies import FILE, POSSIBLE, Dependency, Kind
 from meshflow.tasks.command_step import CommandStep
+from meshflow.tasks.shell_task import ShellTask
 from meshflow.tasks.step import Step
 
 _WORKING_FOLDER = "/meshflow-step-adopted"
@@ -44,6 +46,7 @@ def assumed_dependencies(
         if path.startswith("/") and states.kind_of(states.status_of(path)) == FILE:
             recording.watch_file(path)
     found = [*recording.dependencies(recording.events, code, lambda: False)]
+    found += map(variable_dependency, step.node_variables if isinstance(step, ShellTask) else ())
     for name in modules if has_python else ():
         module = Dependency(Kind.MODULE, name, "", POSSIBLE)
         found.append(module._replace(state=current_state(module, code)))

@@ -12,6 +12,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Unpack
 
+from meshflow.dependencies.environment import is_of_host
+from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.system.host_resources import THREAD_VARIABLES
@@ -84,9 +86,17 @@ class ShellTask(CommandStep):
         java = os.path.join(home, "bin", "java") if home else "java"
         return {"python": sys.executable, "java": java, **super()._vars}
 
+    @property
+    def node_variables(self) -> list[str]:
+        """The names of the inherited variables on which its result depends."""
+        names = () if self._inherit == INHERITED else self._inherit
+        return [name for name in names if name not in self._env and not is_of_host(name)]
+
     @contextmanager
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
         cwd = staged or self._cwd
+        for name in self.node_variables:
+            observer.record_variable(name)
         env = {
             key: os.environ[key] for key in (*THREAD_VARIABLES, *pinned_variables, *self._inherit) if key in os.environ
         } | self._env

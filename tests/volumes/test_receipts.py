@@ -365,3 +365,49 @@ def test_file_that_appears_where_a_command_looks_runs_it_again(new: Project, arg
         late.chmod(0o755)
         assert new.run() == {"step": 1}
         assert word in (new.top / "out").read_text()
+
+
+VARIABLES = """
+import os
+from pathlib import Path
+
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume
+
+os.environ["OWN_UNIT"] = "dB"
+
+@task(outputs=["read"])
+def read():
+    Path("read").write_text(os.getenv("OWN_GAIN", "none") + os.environ["OWN_UNIT"])
+
+@task
+def plain():
+    return os.environ.get("OWN_GAIN")
+
+@task(outputs=["other"])
+def other():
+    Path("other").touch()
+    return len({**os.environ}), os.environ.get("HOSTNAME"), os.environ["OWN_UNIT"]
+
+@workflow(volume=Volume("lab", Path(__file__).parent), cache=True)
+def survey():
+    ShellTask("named", "echo $$OWN_GAIN > named", outputs=["named"], inherit=["OWN_GAIN", "HOSTNAME"])()
+    ShellTask("fixed", "echo $$OWN_GAIN > fixed", outputs=["fixed"], inherit=["OWN_GAIN"], env={"OWN_GAIN": 0})()
+    read(), other()
+    return plain()
+"""
+
+
+def test_variables_of_the_node_count_if_a_task_names_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "survey.py").write_text(VARIABLES)
+    users = {"named": 1, "read": 1, "plain": 1}
+    for gain, expected in (("low", {**users, "fixed": 1, "other": 1}), ("secret", users)):
+        monkeypatch.setenv("OWN_GAIN", gain)
+        monkeypatch.setenv("HOSTNAME", gain)
+        monkeypatch.setenv("OWN_UNIT", "")
+        with meshflow.local(1) as client:
+            project = Project(client, tmp_path)
+            assert (project.run(), project.run()) == (expected, {})
+    assert [(tmp_path / name).read_text() for name in ("named", "read")] == ["secret\n", "secretdB"]
+    assert not any(b"secret" in each.read_bytes() for each in project.receipts())

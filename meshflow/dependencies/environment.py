@@ -1,0 +1,24 @@
+"""The environment variables of a node as dependencies. A record has only the digests of their values."""
+
+import os
+import re
+from hashlib import blake2b
+
+from meshflow.protocol.dependencies import ABSENT, DIGITS, Dependency, Kind
+
+is_of_host = re.compile(
+    "PATH|HOME|LANG|TMPDIR|TMP|TEMP|PWD|USER|LOGNAME|HOST|HOSTNAME|SHELL|TERM|DISPLAY|JOB_ID|.*_NUM_THREADS"
+    "|.*_VISIBLE_DEVICES|(?:LC|XDG|SSH|SLURM|PBS|LSB|SGE|MESHFLOW|LIGHTFLOW)_.*"
+).fullmatch
+"""Such a variable tells where a task runs, and does not count."""
+
+
+def variable_state(name: str) -> str:
+    """A digest of its current value; `ABSENT` if it is not set."""
+    value = os.environb.get(os.fsencode(name))
+    return ABSENT if value is None else blake2b(value, digest_size=DIGITS // 2).hexdigest()
+
+
+def variable_dependency(name: str) -> Dependency:
+    """The note that the variable has its current value."""
+    return Dependency(Kind.VARIABLE, name, variable_state(name))
