@@ -4,6 +4,7 @@ One mesh runs them all. The example `queues` starts three more nodes, for the qu
 """
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -51,12 +52,12 @@ def test_simple(mesh: RealMesh) -> None:
     first, second = printed(handle)
     assert first.startswith(context(handle, "put_task") + " on worker")
     assert second == "The value is: 5"
-    told = [(event.type, event.name, event.word) for event in events(handle) if event.word != "queued"]
-    assert sorted(told) == sorted(
-        (kind, name, word)
-        for kind, name in [("workflow", "simple"), ("dag", "main_dag:1"), ("task", "put_task"), ("task", "print_task")]
-        for word in ("started", "succeeded")
-    )
+    told: dict[tuple[str, str], str] = {}
+    for event in events(handle):
+        told[event.type, event.name] = f"{told.get((event.type, event.name), '')}{event.word} "
+    assert {*told} == {("workflow", "simple"), ("dag", "main_dag:1"), ("task", "put_task"), ("task", "print_task")}
+    for (kind, _), sequence in told.items():  # A busy node may return a task unstarted, which is then queued again.
+        assert re.fullmatch(f"(queued started ){'+' if kind == 'task' else ''}succeeded ", sequence), told
 
 
 def test_sequence(mesh: RealMesh) -> None:
