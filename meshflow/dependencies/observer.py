@@ -179,6 +179,11 @@ class Observer:
         self._recording = self._next_recording
         self._next_recording.started_ns = time.time_ns()
 
+    @property
+    def is_recording(self) -> bool:
+        """Whether a task runs, and `add` has an effect."""
+        return self._recording is not None or self._muted is not None
+
     def paused(self) -> "_Switch":
         """Record nothing within this block."""
         return _Switch(self, None, None)

@@ -3,6 +3,8 @@
 import ast
 import dis
 import linecache
+from collections.abc import Collection
+from contextlib import suppress
 from functools import lru_cache
 from types import CodeType, FrameType
 from typing import NamedTuple
@@ -10,6 +12,8 @@ from typing import NamedTuple
 from meshflow.interpreter import user_code
 
 _OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
+_PLAIN = (ast.Name, ast.Attribute, ast.Subscript, ast.Constant, ast.Dict, ast.Set, ast.Tuple, ast.List, ast.Load)
+"""The parts of an expression that can be evaluated a second time."""
 
 
 class CallSite(NamedTuple):
@@ -40,6 +44,50 @@ def _unpackings(code: CodeType) -> dict[int, int]:
     return {each.offset: each.argval for each in dis.get_instructions(code) if each.opname == "UNPACK_SEQUENCE"}
 
 
+def searched_table(frame: FrameType) -> Collection[object]:
+    """The dictionary or set in which the frame looks for a key, as in `key in table`, `table[key]` or `table.get(key)`.
+    Empty: it does otherwise, or the table is unknown without its source or without running code again."""
+    is_own = str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES)
+    if not is_own and (expression := _lookups(frame.f_code).get(frame.f_lasti)) is not None:
+        with suppress(Exception):
+            table = eval(expression, frame.f_globals, frame.f_locals)
+            return table if isinstance(table, dict | set | frozenset) else ()
+    return ()
+
+
+@lru_cache(maxsize=64)
+def _lookups(code: CodeType) -> dict[int, CodeType]:
+    """The expressions for the tables, by the offsets of the instructions that search them."""
+    tables = _tables(_source(code))
+    return {2 * at: tables[span] for at, span in enumerate(code.co_positions()) if span in tables}
+
+
+@lru_cache(maxsize=16)
+def _tables(source: str) -> dict[tuple[int | None, ...], CodeType]:
+    found: dict[tuple[int | None, ...], CodeType] = {}
+    for node in _nodes(source):
+        match node:
+            case (
+                ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[table])
+                | ast.Subscript(value=table, ctx=ast.Load())
+                | ast.Call(func=ast.Attribute(value=table, attr="get" | "pop"))
+            ) if all(isinstance(each, _PLAIN) for each in ast.walk(table)):
+                span = node.lineno, node.end_lineno, node.col_offset, node.end_col_offset
+                found[span] = compile(ast.Expression(table), "<table>", "eval")
+    return found
+
+
+def _source(code: CodeType) -> str:
+    return user_code.text_of(code.co_filename) or "".join(linecache.getlines(code.co_filename))
+
+
+def _nodes(source: str) -> list[ast.AST]:
+    try:
+        return [*ast.walk(ast.parse(source))]
+    except (SyntaxError, ValueError):
+        return []
+
+
 def call_site(frame: FrameType | None, root: FrameType | None) -> CallSite:
     """Where this frame and its callers below `root` are."""
     is_cleanup, guarded_at = False, ""
@@ -58,14 +106,10 @@ def call_site(frame: FrameType | None, root: FrameType | None) -> CallSite:
 @lru_cache(maxsize=64)
 def _try_statements(code: CodeType) -> list[TryStatement]:
     """Those of this function. Without its source, none are known."""
-    try:
-        tree = ast.parse(user_code.text_of(code.co_filename) or "".join(linecache.getlines(code.co_filename)))
-    except (SyntaxError, ValueError):
-        return []
     own = {line for _, _, line in code.co_lines()}
     return [
         TryStatement(_lines(each.body if each.handlers else []), _lines(each.finalbody))
-        for each in ast.walk(tree)
+        for each in _nodes(_source(code))
         if isinstance(each, ast.Try | ast.TryStar)
         and not own.isdisjoint(_lines([each]))
         and each.lineno > code.co_firstlineno

@@ -148,7 +148,7 @@ class Dag:
         """
         graph = self._require_graph()
         names = [task.name for task in graph.tasks]
-        parents = {edge.parent for edge in graph.edges}
+        parents = {edge.parent for edge in graph.edges if edge.slot != FILES_SLOT}
         has_one_sink = len(parents) == len(names) - 1
         without_values = (AFTER_SLOT, AFTER_FILES_SLOT, FILES_SLOT, RETURN_SLOT)
         used = {edge.parent for edge in graph.edges if edge.slot not in without_values}
@@ -165,8 +165,7 @@ class Dag:
             options, index = task.job_options, indices[0]
             if task.runs_always and task.splits is not None:
                 raise UsageError(
-                    f"task {names[index]!r} has always=True or stands in `finally`, and so cannot be mapped; give the "
-                    "whole list to one task"
+                    f"task {names[index]!r} has always=True, and so cannot be mapped; give the whole list to one task"
                 )
             is_result = task.returns_result and (index not in used or names[index] == result)
             shape = TaskSpec(

@@ -4,7 +4,7 @@ Invariants:
 1. A task is recorded after all tasks whose values it uses, so a cycle is impossible.
 2. A handle is valid only in the wiring that has created it. A task is pickled with a `ValueOf`, never with a handle.
 3. A task that is called in a `finally` clause, or at the end of a `with` block, runs after all tasks that were called
-   before it, however they end.
+   before it. Unless it is mapped, it does so however they end.
 """
 
 import sys
@@ -16,7 +16,7 @@ from types import FrameType, FunctionType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.errors import UsageError
-from meshflow.models.call_site import call_site, unpacked_count
+from meshflow.models.call_site import call_site, searched_table, unpacked_count
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, RETURN_SLOT
@@ -120,7 +120,11 @@ class Handle(Generic[T_co]):
     def __eq__(self, other: object) -> bool:
         return self is other or self._refuse("compared", _BRANCH_HINT)
 
-    __hash__ = object.__hash__
+    def __hash__(self) -> int:
+        table = searched_table(sys._getframe(1)) if _current.get() is self._wiring else ()
+        if table and not any(map(_has_handle, table)):  # Among handles, it is a key like any other.
+            self._refuse("looked up in a dictionary or a set", "pass both to a task that does this")
+        return object.__hash__(self)
 
     def __format__(self, spec: str) -> str:
         self._refuse("put into a text", "pass it whole to a task that does this, or print its repr() or .name")
@@ -164,6 +168,10 @@ class Handle(Generic[T_co]):
         )
 
 
+def _has_handle(key: object) -> bool:
+    return isinstance(key, Handle) or (isinstance(key, tuple) and any(map(_has_handle, key)))
+
+
 class Wiring:
     """The tasks that one workflow function has called so far, with the children of each task. `root` is the frame
     that calls the function."""
@@ -186,6 +194,10 @@ class Wiring:
         """The last step with each output (`step_writers.py`)."""
         self.rivals: set[str] = set()
         """The steps whose rows decide whether they write the same file as another, in no order."""
+        self.checked_rivals: set[tuple[str, ...]] = set()
+        """Those that are checked together by a step that reads their files."""
+        self.make_check: Callable[[Wiring], tuple[BaseTask, Sequence[str]] | None] | None = None
+        """Gives a last task that checks the files of some steps, if they need one."""
         self._parents: dict[str, list[str]] = {}
         self._name = name
         self._tasks: dict[str, BaseTask] = {}
@@ -259,10 +271,22 @@ class Wiring:
         handle: Handle[Any] = Handle(task.name, self)
         self.connect(parents, handle, None)
         if self._is_cleanup(task.name):
-            task.run_always()
+            self._make_cleanup(task)
             self.connect([*self._last], handle, AFTER_SLOT)
         self._last[task.name] = None
         return handle
+
+    def _make_cleanup(self, task: BaseTask) -> None:
+        if task.splits is None:
+            task.run_always()
+            return
+        if task.name not in self._parents:  # The tasks before it may be skipped.
+            task._force_run = True
+        print(
+            f"warning: task {task.name!r} is mapped, so it does not run after a failure, although it stands in "
+            "`finally`; give the whole list to one task",
+            file=sys.stderr,
+        )
 
     def connect(self, parents: Iterable[str], child: Handle[Any], slot: str | None) -> None:
         """Add edges with this slot, where there are none yet."""
@@ -334,6 +358,9 @@ class Wiring:
                 f"task, here {last!r}; to get several results, return them in a tuple, a list or a dictionary",
                 file=sys.stderr,
             )
+        if self.make_check is not None and (check := self.make_check(self)) is not None:
+            dag.result_task = dag.result_task or (next(iter(self._last)) if len(self._last) == 1 else "")
+            self.connect_files(check[1], self.add(check[0], ()))
         dag.define({self._tasks[name]: children for name, children in self._children.items()})
         return dag
 

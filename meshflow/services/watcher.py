@@ -12,7 +12,18 @@ from collections.abc import Mapping, Sequence
 
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.upkeep.schedules import definition_keys, meta_of, run_record
-from meshflow.core.upkeep.watches import EXISTING, REPORT_S, STATUS, Arrivals, Sighting, done_key, run_for, watch_of
+from meshflow.core.upkeep.watches import (
+    EXISTING,
+    REPORT_S,
+    STATUS,
+    Arrivals,
+    Delivery,
+    Sighting,
+    Version,
+    done_key,
+    run_for,
+    watch_of,
+)
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.node.watchers import WatcherSetup
@@ -89,18 +100,24 @@ class Watcher:
         self._report(self._folder.problem, self._arrivals.count - queued_count, queued_count)
         return max(_LIMITED_PAUSE_S if queued_count else _PAUSE_S, (ended_at - began_at) / _BUSY_SHARE)
 
-    def _without_done(self, names: Sequence[str], files: Mapping[str, Sighting]) -> list[str]:
-        """Those of the files of which the store knows no run."""
-        watch, left = self._record.run, list[str]()
+    def _without_done(self, names: Sequence[str], files: Mapping[str, Sighting]) -> dict[str, Delivery | None]:
+        """Those of the files of which the store knows no run, with the notes about files that they have replaced."""
+        watch, left = self._record.run, dict[str, Delivery | None]()
         for start in range(0, len(names), _ASKED_COUNT):
             runs = {name: run_for(watch, name, files[name].version) for name in names[start : start + _ASKED_COUNT]}
             asked = [name for name, run in runs.items() if run not in self._existing]
             notes = self._mesh.perform([GetBlob(watch, done_key(runs[name])) for name in asked])
-            new = {name: None for name, note in zip(asked, notes, strict=True) if note is None}
-            left += new
-            for name in runs.keys() - new:
+            for name, note in zip(asked, notes, strict=True):
+                last = Delivery.parse(note) if isinstance(note, bytes) else None
+                if last is None or self._has_other_content(name, files[name].version, last):
+                    left[name] = last
+            for name in runs.keys() - left.keys():
                 self._arrivals.note_done(name, files[name].version)
         return left
+
+    def _has_other_content(self, name: str, version: Version, last: Delivery) -> bool:
+        may_differ = bool(last.content) and last.changed_ns != version.changed_ns
+        return may_differ and self._folder.content(name) not in ("", last.content)
 
     def _start_runs(self, names: Sequence[str], files: Mapping[str, Sighting]) -> int:
         """Start runs for as many of these files as the limit allows. Returns the number of the others."""
@@ -118,17 +135,21 @@ class Watcher:
             if (values := tuple(self._folder.row(name).values())) not in busy:  # The later run must end last.
                 busy.add(values)
                 chosen.append(name)
-        for name in self._without_done(chosen, files):  # Another watcher may have been faster.
+        for name, last in self._without_done(chosen, files).items():  # Another watcher may have been faster.
+            content = self._folder.content(name)
             if self._folder.is_unchanged(name, version := files[name].version):
-                self._create_run(run_for(watch, name, version), self._folder.row(name))
+                first = run_for(watch, name, version)
+                run = first if last is None else last.next_run(content)
+                note = PutBlob(watch, done_key(first), bytes(Delivery(run, version.changed_ns, content)))
+                self._create_run(run, self._folder.row(name), note)
                 self._arrivals.note_done(name, version)
         return len(names) - len(chosen)
 
-    def _create_run(self, run: RunId, row: Mapping[str, str]) -> None:
+    def _create_run(self, run: RunId, row: Mapping[str, str], note: PutBlob) -> None:
         now = time.time()
         record = replace(run_record(self._record, run, now), arguments={**self._record.arguments, **row})
         document: dict[str, object] = {"meta": meta_of(record), "data": {**self._data, **row}}
-        for request in (CreateRun(record, self._blobs, document), PutBlob(self._record.run, done_key(run), b"1")):
+        for request in (CreateRun(record, self._blobs, document), note):
             if isinstance(answer := self._mesh.perform([request])[0], Refused):
                 raise UsageError(f"the store refuses the run for {row}: {answer.reason}")
         self._mesh.hint(RunOpen(run))

@@ -14,6 +14,7 @@ from meshflow.tasks.file_names import parse_name
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_rows import Rows, join_rows
+from meshflow.volumes.keys import validate_key
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
@@ -107,7 +108,8 @@ def find_files(
     Raises:
         UsageError: the pattern is invalid or has no placeholder, or there is no volume.
     """
-    parsed = Pattern(parse_name(pattern).text)
+    parsed = Pattern(validate_key(pattern))
+    parse_name(pattern.removesuffix("/"))  # Here, a star may stand in the name of a folder.
     if not any(parsed.wildcards):
         raise UsageError(
             f"find_files({pattern!r}) has no placeholder, so its rows would be empty; name the part that differs, as "

@@ -1,4 +1,8 @@
-"""The names of a step's files, in which `$name` may stand for a value of the run, and `*` for a part of a name."""
+"""The names of a step's files, in which `$name` may stand for a value of the run, and `*` for a part of a name.
+
+Braces, and stars that can be no wildcards, are mostly the spellings of other systems. They are refused, except in the
+lists of a step that stands in a schema: version 0.1.0 takes these names as they are.
+"""
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -9,10 +13,9 @@ from typing import Any, Protocol
 from meshflow.errors import UsageError
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, is_tree, validate_key
+from meshflow.volumes.keys import ALL, is_tree, misspelling, validate_key
 from meshflow.volumes.patterns import Pattern, escape
 
-_BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}", re.ASCII)
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 
 
@@ -42,7 +45,7 @@ class FileName:
     @property
     def has_star(self) -> bool:
         """Whether it stands for the files that fit."""
-        return "*" in self.text
+        return "*" in self.text and "**" not in self.text and not is_tree(self.text)
 
     @property
     def is_one_placeholder(self) -> bool:
@@ -142,22 +145,9 @@ def parse_name(text: str, *, is_written: bool = False) -> FileName:
     Raises:
         UsageError: it is invalid, or spelt as in other systems.
     """
-    if _BRACES.search(validate_key(text)):
-        spelling = _BRACES.sub(lambda each: _spelling(each[1], text[each.end() :]), text)
-        raise UsageError(f"the file name {text!r} has a name in braces; a placeholder is written as in {spelling!r}")
-    if "*" in text and is_written:
-        folder = text.partition("*")[0].rpartition("/")[0] or "results"
-        raise UsageError(
-            f"a step cannot write {text!r}: only inputs may have a *; write a placeholder such as $sample, or name a "
-            f"folder for all files below it, such as {folder + '/'!r}"
-        )
-    if "**" in text:
-        raise UsageError(f"the file name {text!r} has **; a * never spans a slash, and 'raw/' is all files below raw")
+    if problem := misspelling(validate_key(text), is_written=is_written):
+        raise UsageError(problem)
     return FileName(text)
-
-
-def _spelling(name: str, rest: str) -> str:
-    return f"${{{name}}}" if re.match(r"\w", rest) else f"${name}"
 
 
 class FileNames:
@@ -166,14 +156,19 @@ class FileNames:
     labels: tuple[str, ...] = ()
     """The placeholder for each of them in commands; empty if they have none."""
 
-    def __init__(self, names: Sequence[str], *, are_written: bool = False) -> None:
-        """Raises: as `parse_name`."""
+    def __init__(self, names: Sequence[str]) -> None:
+        """Raises:
+        UsageError: a name is invalid.
+        """
         if isinstance(names, str):
             raise UsageError(f"files are declared by a list of names, not by the text {names!r:.80}")
-        self._names = tuple(parse_name(name, is_written=are_written) for name in names)
+        self._names = tuple(FileName(validate_key(name)) for name in names)
+
+    def check_spelling(self, *, are_written: bool = False) -> None:
+        """Raises: as `parse_name`."""
         for each in self._names:
-            if each.has_star and is_tree(each.text):
-                raise UsageError(f"a * matches files, and {each.text!r} names folders; write {each.text + '*'!r}")
+            if problem := misspelling(each.text, is_written=are_written):
+                raise UsageError(problem)
 
     @property
     def placeholders(self) -> tuple[str, ...]:
@@ -211,7 +206,8 @@ class LabelledFileNames(FileNames):
 
     def __init__(self, names: Mapping[str, str], *, are_written: bool = False) -> None:
         """Raises: as `parse_name`."""
-        super().__init__(list(names.values()), are_written=are_written)
+        super().__init__(list(names.values()))
+        self.check_spelling(are_written=are_written)
         self.labels = tuple(names)
         for label in self.labels:
             if not isinstance(label, str) or not _NAME.fullmatch(label):
@@ -224,4 +220,4 @@ def parse_names(names: Sequence[str] | Mapping[str, str], *, are_written: bool =
     """The `inputs` or `outputs` of a step. Raises as `parse_name`."""
     if isinstance(names, Mapping):
         return LabelledFileNames(names, are_written=are_written)
-    return FileNames(names, are_written=are_written)
+    return FileNames(names)

@@ -109,7 +109,7 @@ class _OutputIndex:
 
     def unordered_match(self, dag: Dag, step: DeclaredFiles, pattern: Pattern, before: int) -> _Output | None:
         """The same for an input with a star. A placeholder in an output counts as a part of a name."""
-        if step.volume is None:
+        if step.volume is None or self._is_literal(pattern, before):
             return None
         start = _path(step, pattern.literals[0])
         paths = [
@@ -118,6 +118,10 @@ class _OutputIndex:
         ]
         outputs = [each for path in paths for each in self._at.get(path, ()) if not self._is_produced(each.key, before)]
         return _first_unordered(outputs, dag, step, before)
+
+    def _is_literal(self, pattern: Pattern, before: int) -> bool:
+        """Whether an earlier step writes a file with this very name."""
+        return pattern.text in self._bits and self._is_produced(pattern.text, before)
 
     @cached_property
     def _paths(self) -> list[str]:

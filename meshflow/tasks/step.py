@@ -273,6 +273,7 @@ class Step(CallableStep):
                 ({} if step._arguments else {**known, **step._workflow_values}) | constants | step._vars
             )  # A row may have any name.
             inputs, outputs = step._inputs.static_keys(values, step.implied_inputs), step._outputs.static_keys(values)
+            outputs += [name.text for name in step._outputs if name.has_star]
             may_wait = step._callback_init is not None or step._callback_finally is not None
             return DeclaredFiles(step.name, step._volume, inputs, outputs, may_wait, step._static_patterns(values))
 
@@ -285,7 +286,11 @@ class Step(CallableStep):
                 steps[index]._note_earlier([steps[each] for each in before if each in steps])
 
     def _static_patterns(self, values: Mapping[str, Any]) -> list[Pattern]:
-        return self._inputs.static_patterns(values)
+        found = self._inputs.static_patterns(values)
+        if self._call is None and self._volume is not None and not self._inputs.labels:
+            top = self._volume.url.removeprefix("file://")
+            return [each for each in found if not Path(top, "*".join(each.literals)).is_file()]
+        return found
 
     def _note_earlier(self, steps: Sequence["Step"]) -> None:
         """Keep what tells the leftovers of these earlier steps."""
@@ -360,7 +365,8 @@ class Step(CallableStep):
     def _search(self, data: MultiTaskData) -> FileSearch:
         given = () if self._bound is None else (*self._bound.arguments, *self._bound.keywords.values())
         written = [*self._earlier_written, *self._written]
-        return FileSearch(self.name, self._volume, data, written, self._earlier_read, given)
+        may_be_literal = self._call is None and not self._inputs.labels
+        return FileSearch(self.name, self._volume, data, written, self._earlier_read, given, may_be_literal)
 
     def _is_leftover(self, data: MultiTaskData) -> Callable[[str], bool] | None:
         """What its input folders leave out. In a dag with a schema they have all files."""
@@ -384,7 +390,7 @@ class Step(CallableStep):
     @property
     def _written(self) -> list[str]:
         """The patterns that its files of any run fit. A name that is only a placeholder would fit too much."""
-        return [name.text for name in self._written_names if not name.is_one_placeholder]
+        return [name.text.replace("*", "$*") for name in self._written_names if not name.is_one_placeholder]
 
     @property
     def _searched(self) -> list[Pattern]:

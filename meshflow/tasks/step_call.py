@@ -20,6 +20,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
 from meshflow.tasks.file_names import FileName, FileNames
 from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.output_check import written_twice
 from meshflow.tasks.row_files import MergedMap, without_rejected
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_rows
@@ -259,7 +260,4 @@ def _refuse_collisions(files: Entries, rivals: Collection[str]) -> None:
     for _, task, key in files:
         step = task.rpartition("[")[0] if task.endswith("]") else task
         if (other := writers.setdefault(("" if step in rivals else step, key), task)) != task and task and other:
-            raise UsageError(
-                f"tasks {other!r} and {task!r} have both written {key!r}; put a placeholder for what tells their rows "
-                "apart into the name"
-            )
+            raise written_twice(other, task, key)

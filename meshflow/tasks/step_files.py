@@ -2,14 +2,17 @@
 
 A `*` matches the files of earlier steps of the run, and those on the volume, except for *leftovers*: files that fit the
 outputs of the step or of an earlier one, and are not of this run. The output `./` has no names to compare. If it has
-files that fit the `*`, all others that do are leftovers, except the inputs of its step.
+files that fit the `*`, all others that do are leftovers, except the inputs of its step. A note on the volume keeps
+their names, for a run in which it has none.
 """
 
 import logging
+import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain
+from itertools import chain, filterfalse
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -71,9 +74,11 @@ class FileSearch:
         written: Sequence[str],
         read: Sequence[str] = (),
         arguments: Sequence[Any] = (),
+        may_be_literal: bool = False,
     ) -> None:
         """`written` are the patterns of leftovers, and `read` the inputs of the steps with `./` among these. The rows
-        among the `arguments` give the order."""
+        among the `arguments` give the order. `may_be_literal`: a file with this very name is the only match."""
+        self._may_be_literal = may_be_literal
         self._task, self._volume, self._data = task, volume, data
         self._written = [Pattern(text) for text in dict.fromkeys(written) if text != ALL]
         self._read = [*map(Pattern, read)] if ALL in written else None
@@ -81,24 +86,44 @@ class FileSearch:
 
     def find(self, pattern: Pattern) -> list[str]:
         """The keys that fit. What the volume has becomes a dependency of the task."""
-        found = self._earlier.matching(pattern)
+        found, listed = self._earlier.matching(pattern), []
         if self._volume is not None:
             listed = pattern.search(self._storage)
             self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
+        if self._may_be_literal and (literal := "*".join(pattern.literals)) in (*found, *listed):
+            return [literal]
+        if self._volume is not None:
             found += self._without_leftovers(pattern.text, found, listed)
         return self._rows.ordered(pattern.ordered(set(found)))
 
     def _without_leftovers(self, wanted: str, made: Sequence[str], listed: Sequence[str]) -> list[str]:
         others = [key for key in listed if not self._earlier.covers(key) and not self.is_written(key)]
-        if self._read is None or all(map(self.is_written, made)):
+        if self._read is None:
             return others
-        inputs = [key for key in others if any(each.covers(key) for each in self._read)]
-        if left := {*others} - {*inputs, *made}:
+        inputs = {key for key in others if any(each.covers(key) for each in self._read)}
+        unnamed = [*filterfalse(self.is_written, made)]
+        left = {*others} - inputs
+        left &= self._unnamed_so_far(wanted, {*unnamed, *left} if unnamed else set())
+        if left:
             _log.warning(
-                "%r of task %r leaves out %s: a step with the output './' has made other such files in this run",
+                "%r of task %r leaves out %s: such files are made by a step with the output './', and not of this run",
                 *(wanted, self._task, format_keys(left)),
             )
-        return inputs
+        return [key for key in others if key not in left]
+
+    def _unnamed_so_far(self, wanted: str, new: set[str]) -> set[str]:
+        """The files that this search has ever taken for those of an output `./`, which now include the `new` ones."""
+        from meshflow.dependencies.observer import observer  # Few steps need these.
+        from meshflow.volumes.receipt import short_digest
+        from meshflow.volumes.storage import VolumeFailed
+
+        name = f"unnamed/{short_digest(ascii((self._task.partition('[')[0], wanted)).encode())}"
+        is_real = observer.is_recording  # A dry run writes nothing.
+        with observer.paused(), suppress(VolumeFailed):
+            known = {*os.fsdecode(self._storage.read_note(name)).split("\0")}
+            if is_real and not new <= known:
+                self._storage.write_note(name, os.fsencode("\0".join(sorted(known | new))))
+        return known | new
 
     def warn_of_broken_links(self, pattern: Pattern) -> None:
         """Name the links on a folder volume that would fit if they led to a file."""

@@ -49,6 +49,8 @@ def add_step(
     step._parents = tuple(wiring.ordered(listed | shared))
     if is_mapped:
         step._lists = tuple(lists)
+    step._inputs.check_spelling()
+    step._outputs.check_spelling(are_written=True)
     step._check_call()
     step._check_volume()
     picks = _picks(wiring, step)
@@ -70,6 +72,7 @@ def add_step(
     carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
     step._note_earlier(sources)
     rivals = tuple(each.name for each in sources if each.name in wiring.rivals)
+    wiring.checked_rivals.add(rivals)
     merged = _merged_maps(wiring, step, sources)
     step._call = StepCall(tuple(follows), tuple(carried), picks, (), merged, rivals, awaited)
     if is_mapped:

@@ -1,6 +1,7 @@
 """Refuses two steps of a workflow function that write the same file in no order, because either might win.
 
 If this depends on rows that come later, the steps are *rivals*, and the step that reads their files checks them.
+If no step reads them all, a last task does.
 """
 
 from collections.abc import Iterator, Mapping
@@ -9,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import UsageError
 from meshflow.models.wiring import ValueOf, Wiring
 from meshflow.tasks.file_names import FileName
+from meshflow.tasks.output_check import OutputCheck
 from meshflow.volumes.keys import ALL
+from meshflow.volumes.patterns import Pattern
 
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
@@ -44,8 +47,17 @@ def record_writer(wiring: Wiring, step: "Step") -> None:
                 )
         if step._lists or any(origin != "" for _, origin in outputs):
             for text in name.patterns(_constants(step)):
-                if other := unordered(text):
+                if other := unordered(tuple(Pattern(text).literals)):
                     wiring.rivals |= {other, step.name}
+                    wiring.make_check = _final_check
+
+
+def _final_check(wiring: Wiring) -> tuple[OutputCheck, list[str]] | None:
+    rivals = wiring.ordered(wiring.rivals)
+    if any(wiring.rivals <= {*each} for each in wiring.checked_rivals):
+        return None
+    earlier = {name: tuple(each for each in wiring.before(name) if each in wiring.rivals) for name in rivals}
+    return OutputCheck(wiring.unique_name("check_outputs"), earlier, wiring.task(rivals[0]).queue), rivals
 
 
 def _constants(step: "Step") -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """The names of files on a volume: `docs/a.txt`, or `docs/` for the tree of all files below it."""
 
+import re
 from collections.abc import Collection
 
 from meshflow.errors import UsageError
@@ -12,6 +13,7 @@ ALL = "./"
 
 
 _MAX_LISTED = 20
+_BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}(?=(\w?))", re.ASCII)
 
 
 class BadKey(UsageError):
@@ -37,6 +39,29 @@ def validate_key(key: object) -> str:
     if path.startswith(f"/{RESERVED}/"):
         raise BadKey(f"a file cannot be named {key!r:.200}: {RESERVED!r} is reserved for files that were replaced")
     return key
+
+
+def misspelling(name: str, *, is_written: bool = False) -> str:
+    """How to write a name that looks like a pattern of another system; empty: it does not."""
+    if _BRACES.search(name):
+        spelling = _BRACES.sub(lambda each: f"${{{each[1]}}}" if each[2] else f"${each[1]}", name)
+        return f"the file name {name!r} has a name in braces; a placeholder is written as in {spelling!r}"
+    if "*" in name and is_written:
+        folder = name.partition("*")[0].rpartition("/")[0] or "results"
+        return (
+            f"{name!r} is no pattern: only inputs may have a *; write a placeholder such as $sample, or name a folder "
+            f"for all files below it, such as {folder + '/'!r}"
+        )
+    if "**" in name:
+        return f"the file name {name!r} has **; a * never spans a slash, and 'raw/' is all files below raw"
+    if "*" in name and is_tree(name):
+        return f"a * matches files, and {name!r} names folders; write {name + '*'!r}"
+    return ""
+
+
+def spelling_hint(key: str, *, is_written: bool = False) -> str:
+    """The same, for the end of a message about a missing file."""
+    return (found := misspelling(key, is_written=is_written)) and f"; {found}"
 
 
 def is_tree(key: str) -> bool:

@@ -24,7 +24,7 @@ from meshflow.volumes import file_cache, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, covering, covers, is_tree
+from meshflow.volumes.keys import ALL, covering, covers, is_tree, spelling_hint
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.receipt import File
@@ -222,7 +222,7 @@ class Staging:
         keys = storage.keys_below(wanted) if is_tree(wanted) else [wanted]
         if is_tree(wanted):
             storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
-        but = ""
+        but = "" if keys else spelling_hint(wanted)
         if is_tree(wanted) and keys and self._is_leftover is not None:
             keys, but = [*filterfalse(self._is_leftover, keys)], ", except outputs that are not of this run"
         if not keys and not found:
@@ -297,10 +297,10 @@ class Staging:
             return self._new_files(folder)
         if not is_tree(key) and os.path.isfile(f"{folder}/{key}"):
             return [key]
-        path = Path(folder, key)
+        path, hint = Path(folder, key), spelling_hint(key, is_written=True)
         if not is_tree(key):
             is_folder = "; it is a directory, which is declared with a slash at the end" if path.is_dir() else ""
-            raise MissingFile(f"task {self._task!r} has not written its output {key!r}{is_folder}")
+            raise MissingFile(f"task {self._task!r} has not written its output {key!r}{is_folder or hint}")
         files: list[str] = []
         for each in sorted(path.rglob("*")):
             name = each.relative_to(folder).as_posix()
@@ -309,7 +309,7 @@ class Staging:
             elif each.is_symlink():
                 _log.warning("%r is left out of the output %r, as it is a link that leads to no file", name, key)
         if not files:
-            raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}")
+            raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}{hint}")
         return files
 
     def _new_files(self, folder: str) -> list[str]:

@@ -33,7 +33,7 @@ from meshflow.volumes import checksums, file_cache, listing
 from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem, put_file
-from meshflow.volumes.keys import RESERVED
+from meshflow.volumes.keys import RESERVED, spelling_hint
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.local_folder import LocalFolder, is_own_disk
 from meshflow.volumes.volume import Volume
@@ -601,7 +601,8 @@ class Storage:
             file_cache.record_checksum(state, sha256)
 
     def _missing(self, key: str) -> MissingFile:
-        return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url})")
+        hint = spelling_hint(key)
+        return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url}){hint}")
 
     def _replaced(self, key: str) -> FileChanged:
         return FileChanged(

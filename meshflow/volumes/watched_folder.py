@@ -6,12 +6,15 @@ The folder is listed, because the kernel reports no writes of other hosts to a n
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from hashlib import blake2b
 from string import Template
 
 from meshflow.core.upkeep.watches import Sighting, Version
 from meshflow.protocol.records import FolderWatch
 from meshflow.volumes import listing
 from meshflow.volumes.patterns import Pattern
+
+_BLOCK_BYTES, _BLOCK_COUNT = 64 * 1024, 64
 
 
 class WatchedFolder:
@@ -54,6 +57,15 @@ class WatchedFolder:
                 os.close(file)
         return False
 
+    def content(self, name: str) -> str:
+        """A digest of a file; of a large one, of some blocks from its start to its end. Empty: it cannot be read."""
+        with suppress(OSError), open(self._path(name), "rb", 0, opener=_open_at_once) as file:
+            digest, last = blake2b(digest_size=12), max(0, os.fstat(file.fileno()).st_size - _BLOCK_BYTES)
+            for start in (*range(0, last, max(_BLOCK_BYTES, last // _BLOCK_COUNT)), last):
+                digest.update(os.pread(file.fileno(), _BLOCK_BYTES, start))
+            return digest.hexdigest()
+        return ""
+
     def row(self, name: str) -> dict[str, str]:
         """The parts of a name for which the placeholders stand."""
         found = self._pattern.match(name)
@@ -69,13 +81,14 @@ class WatchedFolder:
             return ()
 
     def _sighting(self, name: str, status: os.stat_result) -> Sighting:
+        version = Version(status.st_size, status.st_mtime_ns, status.st_ctime_ns)
         if not self._watch.ready:
-            return Sighting(Version(status.st_size, status.st_mtime_ns))
+            return Sighting(version)
         beside = os.path.dirname(self._path(name).rstrip("/"))
         marker = os.stat(os.path.join(beside, Template(self._watch.ready).substitute(self.row(name))))
         if name.endswith("/"):  # The time of a folder changes when its run writes there.
             return Sighting(Version(marker.st_size, marker.st_mtime_ns))
-        return Sighting(Version(status.st_size, status.st_mtime_ns), marker.st_mtime_ns >= status.st_mtime_ns)
+        return Sighting(version, marker.st_mtime_ns >= status.st_mtime_ns)
 
     def _path(self, name: str) -> str:
         return os.path.join(self._watch.folder, name)
@@ -83,3 +96,7 @@ class WatchedFolder:
     def _note(self, problem: OSError) -> None:
         if not isinstance(problem, FileNotFoundError | NotADirectoryError):
             self.problem = f"{os.fsdecode(problem.filename or '')!a} cannot be read: {problem.strerror}"
+
+
+def _open_at_once(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)

@@ -128,6 +128,53 @@ def test_tasks_in_finally_run_in_order_after_a_failure(mesh, tmp_path):
     assert path.read_text() == "abc"
 
 
+@pytest.mark.system
+def test_map_in_finally_runs_after_the_others_and_warns_that_a_failure_ends_it(mesh, tmp_path, capsys):
+    path = tmp_path / "order"
+
+    @workflow
+    def cleaned():
+        try:
+            give(task(name="decline")(lambda _: Action.of(None, limit=[]))(write(path, "a", 0.2)))
+        finally:
+            write.map([path, path], ["b", "b"])
+
+    assert finish(mesh.client().submit(cleaned)) is State.COMPLETED
+    assert path.read_text() == "abb"
+    assert "does not run after a failure" in capsys.readouterr().err
+
+
+TABLE = {"peaks": {1: "one"}}
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda key: TABLE.get(key),
+        lambda key: TABLE["peaks"].get(key, "none"),
+        lambda key: key in TABLE,
+        lambda key: (key, 1) not in {(1, 1), (2, 2)},
+        lambda key: {1: "one"}[key],
+        lambda key, names=frozenset("ab"): key["name"] in names,
+    ],
+)
+def test_handle_is_no_key_for_a_table_of_values(use):
+    with pytest.raises(UsageError, match="what task 'give' returns cannot be looked up"):
+        workflow(lambda: use(give(1)))()
+
+
+def test_handles_are_keys_among_handles():
+    @workflow
+    def labelled():
+        first, second, labels = give(1), give(2), {}
+        for each in (first, second, first):
+            if each not in labels:
+                labels[each] = len(labels)
+        assert (labels.get(first), labels[second], {(first, 1): 5}[first, 1]) == (0, 1, 5)
+
+    labelled()
+
+
 def test_task_at_the_end_of_a_with_block_is_a_cleanup_and_has_no_cache():
     @workflow(cache=True)
     def stacked():

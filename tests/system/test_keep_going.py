@@ -136,6 +136,22 @@ def test_submissions_with_one_id_give_one_run(mesh, folder):
         client.submit(survey, {**arguments, "skip_failed": False}, id="scan 42")
 
 
+def test_id_is_refused_if_a_relative_path_means_another_folder(mesh, tmp_path, monkeypatch):
+    @workflow
+    def shown(path: Path):
+        task(name="show")(lambda path: None)(path)
+
+    def submit_in(folder):
+        folder.mkdir(exist_ok=True)
+        monkeypatch.chdir(folder)
+        return mesh.client().submit(shown, {"path": "raw"}, id="relative")
+
+    finish(first := submit_in(tmp_path / "monday"))
+    assert submit_in(tmp_path / "monday").id == first.id
+    with pytest.raises(UsageError, match=r"whose relative paths start at .*monday"):
+        submit_in(tmp_path / "tuesday")
+
+
 def test_command_says_that_an_id_has_its_run_already(mesh):
     first, second = (mesh.cli("submit", "simple", "--id", "once", "--keep-going") for _ in range(2))
     assert first.stdout == second.stdout

@@ -118,6 +118,29 @@ def test_run_for_a_changed_file_starts_after_the_earlier_one(mesh: RealMesh, raw
     assert client.runs()[0].created_at >= client.load(first.run).ended_at
 
 
+def test_other_content_with_the_same_size_and_time_gets_a_run_and_a_chmod_does_not(mesh: RealMesh, raw: Path) -> None:
+    def deliver(scan: int, text: str) -> None:
+        (draft := raw / ".draft").write_text(text)
+        os.utime(draft, (1000, 1000))
+        draft.rename(raw / f"scan {scan}.txt")
+
+    mesh.start("a")
+    mesh.await_ready()
+    client, script = mesh.client(), mesh.write("reduce.py", REDUCE)
+    for scan in (1, 2, 3):
+        deliver(scan, "old")
+    client.schedules.watch(raw / "scan $scan.txt", script, {"folder": str(raw)}, quiet_for=0, existing=True)
+    eventually(lambda: len(ran(raw)) == 3, "the files have had their runs")
+    (raw / "scan 1.txt").chmod(0o600)
+    deliver(2, "old")
+    deliver(3, "new")
+    eventually(lambda: "4 new" in ran(raw), "the other content has had a run")
+    assert scans_of(mesh) == [1, 2, 3, 3]
+    deliver(3, "old")
+    eventually(lambda: len(client.runs()) > 4, "the first content has another run")
+    assert scans_of(mesh) == [1, 2, 3, 3, 3]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

@@ -36,6 +36,7 @@ def test_own_options_precede_those_of_inner_and_outer_workflows() -> None:
         task(name="plain")(lambda: None)()
 
     found = {name: (each.cache, each.retries) for name, each in tasks_of(outer, cache=True, retries=1).items()}
+    del found["check_outputs"]  # The calls of `fit` may write the same file.
     assert found == {"inner": (1, 2), "find_files": (0, 1), "fit": (1, 1), "own": (0, 0), "plain": (1, 1)}
     assert [tasks_of(outer)[name].volume for name in ("fit", "own")] == [LAB, OTHER]
     assert (fit.volume, fit.cache) == (None, False)
@@ -63,11 +64,11 @@ def test_only_what_a_step_uses_is_in_its_fingerprint() -> None:
 @pytest.mark.parametrize(
     ("make", "says"),
     [
-        (lambda: fit.options(inputs=["raw/{sample}_1.csv"]), r"written as in 'raw/\$\{sample\}_1.csv'"),
+        (lambda: fit.options(inputs=["raw/{sample}_1.csv"])(), r"written as in 'raw/\$\{sample\}_1.csv'"),
         (lambda: find_files("raw/{sample}.csv"), r"written as in 'raw/\$sample.csv'"),
-        (lambda: fit.options(outputs=["fits/*.json"]), r"only inputs may have a \*; .*\$sample, .* 'fits/'"),
-        (lambda: fit.options(inputs=["raw/**.csv"]), "never spans a slash"),
-        (lambda: fit.options(inputs=["raw/*/"]), r"write 'raw/\*/\*'"),
+        (lambda: fit.options(outputs=["fits/*.json"]).map([]), r"only inputs may have a \*; .*\$sample, .* 'fits/'"),
+        (lambda: fit.options(inputs={"raw": "raw/**.csv"}), "never spans a slash"),
+        (lambda: fit.options(inputs=["raw/*/"])(), r"write 'raw/\*/\*'"),
         (lambda: fit.options(inputs={"raw data": "a"}), "'raw data' cannot be a placeholder"),
         (lambda: fit.options(inputs={"out": "a"}), "an input and an output named 'out'"),
         (lambda: fit.options(log="fits/$sample.json"), "none of its outputs"),

@@ -211,8 +211,15 @@ def test_step_waits_for_a_file_that_is_shown_late(
         assert (folder / "out/a.txt").read_text() == "new"
 
 
-def test_waiting_for_a_late_file_ends(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(late_files, "_WAIT_S", 0.1)
+@pytest.mark.parametrize(("kind", "limit"), [("nfs4", "_WAIT_S"), ("xfs", "_LOCAL_WAIT_S")])
+def test_waiting_for_a_late_file_ends_and_is_long_only_on_a_network_disk(
+    top: Path, monkeypatch: pytest.MonkeyPatch, kind: str, limit: str
+) -> None:
+    mounts = top.parent / "mounts"
+    mounts.write_text(f"a / ext4 rw 0 0\nb {top} autofs rw 0 0\nc {top} {kind} rw 0 0\nd {top}/a nfs rw 0 0\n")
+    monkeypatch.setattr(late_files, "_MOUNTS", str(mounts))
+    for name in ("_WAIT_S", "_LOCAL_WAIT_S"):
+        monkeypatch.setattr(late_files, name, 0.1 if name == limit else 3600)
     made = save_file("new", "a.txt", volume_at(top))
     (top / "a.txt").unlink()
     with pytest.raises(MissingFile, match=r"no file 'a\.txt'"), staged(top).folder([made], []):

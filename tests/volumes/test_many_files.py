@@ -371,6 +371,11 @@ def test_old_files_of_a_step_without_named_outputs_are_leftovers(submit: Submit,
     assert texts(run, "parts", "raw") == ["part_list part_new", "raw/a.csv raw/b.csv"]
     assert run.result("find_files") == [{"part": "list"}, {"part": "new"}]
 
+    split = ShellTask("split", "touch other", inputs=["part_list"], outputs=["./"])
+    run = submit(flow)
+    assert texts(run, "parts", "raw") == ["part_list", "raw/a.csv raw/b.csv"]
+    assert run.result("find_files") == [{"part": "list"}]
+
 
 def test_find_files_must_be_behind_the_step_that_writes_its_files(submit: Submit) -> None:
     with pytest.raises(MeshflowError, match="add an edge from 'clean' to 'find_files'"):
@@ -396,6 +401,21 @@ def test_two_steps_must_not_write_one_file_in_no_order(submit: Submit, lab: Path
         reader("merge", "fits/$sample")(task(lambda a, b: a + b)(*maps))
 
     assert "have both written 'fits/a'" in submit(late, State.FAILED).reason
+
+
+def test_maps_that_write_one_file_fail_the_run_although_no_step_reads_it(submit: Submit, lab: Path) -> None:
+    first = ShellTask("first", "touch $out", outputs={"out": "fits/$sample"})
+    second = ShellTask("second", "touch $out", outputs={"out": "fits/$name"})
+    rows = task(lambda key, value: [{key: value}])
+
+    def flow(other: str) -> None:
+        early = first.map(rows("sample", "a"))
+        late = second.map(rows("name", other))
+        again = first.map(early)
+        task(name="last")(lambda: "the result")(after=[late, again])
+
+    assert "have both written 'fits/a'" in submit(flow, State.FAILED, other="a").reason
+    assert submit(flow, other="b").result() == "the result"
 
 
 def test_a_path_from_a_row_is_no_option(submit: Submit, lab: Path) -> None:

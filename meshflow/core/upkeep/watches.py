@@ -8,11 +8,13 @@ Invariants:
    creates a run only once. So several watchers at a time do no harm.
 2. A run is created before it is noted as done, so none is missed. The note outlives the run, so none is repeated.
 3. Only the watcher's own timer says how long a file has been unchanged: the clock of a file server may be wrong.
+4. A copy may keep size and time. The time of the inode shows this, but also changes with a `chmod`, or differs between
+   hosts. So it only makes the watcher compare the content with that in the note (`Delivery`).
 """
 
 import hashlib
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.reasons import Reason
@@ -38,6 +40,32 @@ class Version(NamedTuple):
 
     size_bytes: int
     modified_ns: int
+    changed_ns: int = 0
+    """The time of its inode."""
+
+
+class Delivery(NamedTuple):
+    """The note about the last run for a name with one size and time."""
+
+    run: str = ""
+    changed_ns: int = 0
+    content: str = ""
+    """A digest; empty: it is unknown, so no other content counts as a change."""
+
+    @classmethod
+    def parse(cls, note: bytes) -> Self:
+        """The opposite of `bytes`."""
+        match note.decode().split():
+            case [run, changed_ns, content]:
+                return cls(run, int(changed_ns), content)
+        return cls()
+
+    def __bytes__(self) -> bytes:
+        return f"{self.run} {self.changed_ns} {self.content}".encode()
+
+    def next_run(self, content: str) -> RunId:
+        """The id of the run for this other content."""
+        return RunId(hashlib.blake2b(f"{self.run}/{content}".encode(), digest_size=12).hexdigest())
 
 
 class Sighting(NamedTuple):
@@ -49,13 +77,13 @@ class Sighting(NamedTuple):
 
 
 def run_for(watch: RunId, name: str, version: Version) -> RunId:
-    """The id of the run that a watch starts for this version of a file."""
+    """The id of the run that a watch starts for the first file with this name, size and time."""
     text = f"{watch}/{version.size_bytes}/{version.modified_ns}/{name}"
     return RunId(hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=12).hexdigest())
 
 
 def done_key(run: RunId) -> str:
-    """The key of the blob of a watch which says that this run was created."""
+    """The key of the blob of a watch which says that this run was created. It contains a `Delivery`."""
     return f"watch/done/{run}"
 
 

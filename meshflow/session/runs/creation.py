@@ -16,6 +16,7 @@ from meshflow.ids import RunId
 from meshflow.packing.submission import Submission
 from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
+from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
 from meshflow.session.connection.mesh import NoMesh
@@ -72,12 +73,12 @@ def creation_requests(
     return record, [*uploads, CreateRun(record, {"workflow": wire.encode(spec), **blobs}, document)]
 
 
-def check_same(id: str, stored: RunRecord, new: RunRecord, submission: Submission) -> None:
+def check_same(id: str, stored: RunRecord, new: RunRecord, submission: Submission, stored_spec: object) -> None:
     """Check that a submission repeats the one that has made the run with this `id`. Defaults may differ: one may be
-    today's date.
+    today's date. `stored_spec` is the blob with its `WorkflowSpec`.
 
     Raises:
-        UsageError: it is of another workflow, or has other arguments.
+        UsageError: it is of another workflow, or has other arguments, or its relative paths start elsewhere.
     """
     submitted = submission.spec.submitted
     given = new.arguments if submitted is None else submitted.given
@@ -86,9 +87,20 @@ def check_same(id: str, stored: RunRecord, new: RunRecord, submission: Submissio
         difference = f"of the workflow {stored.workflow!r}"
     elif other := [name for name in given if before[name] != now[name]]:
         difference = hide_passwords(f"with {other[0]}={stored.arguments.get(other[0])!r:.80}")
+    elif (
+        submitted is not None
+        and submitted.folder
+        and (folder := _base_folder(stored_spec)) not in ("", submitted.folder)
+    ):
+        difference = f"whose relative paths start at {folder}"
     else:
         return
     raise UsageError(f"the id {id!r} is that of run {stored.run}, {difference}; give this submission another id")
+
+
+def _base_folder(spec: object) -> str:
+    submitted = wire.decode(WorkflowSpec, spec).submitted if isinstance(spec, bytes) else None
+    return "" if submitted is None else submitted.folder
 
 
 def save_code(client: "Session", submission: Submission) -> None:

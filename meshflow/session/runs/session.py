@@ -16,7 +16,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
-from meshflow.protocol.requests import Answer, ListRuns, LoadRun, Refused, Request
+from meshflow.protocol.requests import Answer, GetBlob, ListRuns, LoadRun, Refused, Request
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
@@ -172,7 +172,7 @@ class Session:
 
         if id is None or not isinstance(stored := self.ask(LoadRun(record.run)), RunRecord):
             return None
-        check_same(id, stored, record, submission)
+        check_same(id, stored, record, submission, self.ask(GetBlob(record.run, "workflow")))
         return RunHandle(self, stored)
 
     def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> RetryPlan:
