@@ -447,8 +447,11 @@ _DEFINITIONS = {
     "sources.program": "Brought:ProgramContext brought_by:load_context",
     "sources.script": "place_of:describe_error",
     "sources.snapshot": (
-        "Found:FileEntry Held:PinnedFile digests:unpack_digests hidden:shadowing_warning hold:pin_file "
-        "set_aside:pop_shadowed_modules taken:take_snapshot unpacked:unpack_files"
+        "Found:sources.source_files.FileEntry Held:PinnedFile digests:unpack_digests unpacked:unpack_files "
+        "hidden:sources.shadowing.shadowing_warning set_aside:sources.shadowing.pop_shadowed_modules "
+        "hold:sources.source_files.pin_file imports_of:sources.source_files.imports_of "
+        "taken:sources.snapshot_builder.take_snapshot MAX_BYTES:sources.snapshot_builder.MAX_BYTES "
+        "MAX_FILES:sources.snapshot_builder.MAX_FILES"
     ),
     "store.document": "what:describe_type",
     "store.mongo_encoding": (

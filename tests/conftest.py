@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
 from meshflow.pickling import pickler
-from meshflow.sources.snapshot import imports_of
+from meshflow.sources.source_files import imports_of
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
 

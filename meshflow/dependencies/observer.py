@@ -2,7 +2,7 @@
 
 Python's audit hooks report most of this. They say nothing of a look at a path, nor of the import of a module that is
 loaded already, so these functions are wrapped. Compiled code and other programs cannot be observed; for them, all files
-count that the task names (`recording.py`, `commands.py`).
+count that the task names (`file_events.py`, `commands.py`).
 
 Invariants:
 1. The task behaves as without the observer, and its tracebacks are the same. If observing fails, the record says so.
@@ -12,7 +12,6 @@ Invariants:
 import _posixsubprocess
 import builtins
 import fcntl
-import glob
 import importlib
 import importlib.util
 import json
@@ -25,36 +24,28 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
 from pathlib import PurePath
-from tempfile import gettempdir
 from types import CodeType, FrameType, FunctionType
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
-from meshflow.dependencies import commands, frames, modules, states
+from meshflow.dependencies import file_events, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
-from meshflow.dependencies.paths import CodeVersion, dependency_name, encode_record, stream_dependency
+from meshflow.dependencies.paths import CodeVersion, encode_record, stream_dependency
 from meshflow.dependencies.recording import Recording
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.structs import Struct
 from meshflow.sources import distributions, importer
 from meshflow.system import linux
 
-_KERNEL_MODULES = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
-_EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
-_STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
-_INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
 _LOOKUPS = frozenset(("get", "getenv", "__contains__"))
-_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
-_MAX_PATH = 4096
 _IGNORED_PACKAGES = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys", "functools", "copyreg"))
 
 _IMPORTLIB: Any = importlib._bootstrap
@@ -111,17 +102,19 @@ class Observer:
         self._forks: int | None = None
         """A file in which the processes that the task has forked write their events."""
         self._handlers: dict[str, Callable[..., None]] = {
-            **dict.fromkeys(("os.listdir", "os.scandir"), self._on_listing),
-            **dict.fromkeys(("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob"), self._on_pattern),
-            **dict.fromkeys(("os.remove", "os.rmdir", "os.mkdir", "os.truncate"), self._on_change),
-            "ctypes.dlopen": self._on_library,
-            "sqlite3.connect": self._on_database,
-            **dict.fromkeys(("os.exec", "os.posix_spawn"), self._on_exec),
-            "open": self._on_open,
-            "os.rename": self._on_rename,
+            **dict.fromkeys(("os.listdir", "os.scandir"), file_events.on_listing),
+            **dict.fromkeys(("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob"), file_events.on_pattern),
+            **dict.fromkeys(("os.remove", "os.rmdir", "os.mkdir", "os.truncate"), file_events.on_change),
+            "ctypes.dlopen": file_events.on_library,
+            "sqlite3.connect": file_events.on_database,
+            **dict.fromkeys(("os.exec", "os.posix_spawn"), file_events.on_exec),
+            "open": file_events.on_open,
+            "os.rename": file_events.on_rename,
             "os.fork": self._on_fork,
-            "os.system": lambda frame, text: self._on_command(frame, "sh", ["sh", text], None, None),
-            "subprocess.Popen": self._on_command,
+            "os.system": lambda recording, frame, text: file_events.on_command(
+                recording, frame, "sh", ["sh", text], None, None
+            ),
+            "subprocess.Popen": file_events.on_command,
         }
 
     # --- the life of a recording ---
@@ -133,16 +126,20 @@ class Observer:
         self._is_prepared = True
         self._compiled.set_baseline()
         self._variables = dict(os.environb)
-        for name, handler in (("stat", self._on_status), ("lstat", self._on_status), ("readlink", self._on_link)):
+        for name, handler in (
+            ("stat", file_events.on_status),
+            ("lstat", file_events.on_status),
+            ("readlink", file_events.on_link),
+        ):
             original = getattr(os, name)
             setattr(os, name, wrapped := self._wrap(original, handler, "os"))
             for tracker in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
                 tracker |= {wrapped} if original in tracker else set()
         importlib.util.find_spec = self._wrap(importlib.util.find_spec, self._on_find_spec, "importlib.util")
-        os.getcwd = self._wrap(os.getcwd, self._on_getcwd, "os")
-        os.fsencode = self._wrap(os.fsencode, self._on_library_path, "os")
+        os.getcwd = self._wrap(os.getcwd, file_events.on_getcwd, "os")
+        os.fsencode = self._wrap(os.fsencode, file_events.on_library_path, "os")
         for name in ("expanduser", "abspath"):
-            setattr(posixpath, name, self._wrap(getattr(posixpath, name), self._on_library_path, "posixpath"))
+            setattr(posixpath, name, self._wrap(getattr(posixpath, name), file_events.on_library_path, "posixpath"))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
@@ -161,7 +158,7 @@ class Observer:
                 self._handle(handlers[event], arguments)
 
         sys.addaudithook(audit_hook)
-        _posixsubprocess.fork_exec = self._wrap(_posixsubprocess.fork_exec, self._on_spawn, "_posixsubprocess")
+        _posixsubprocess.fork_exec = self._wrap(_posixsubprocess.fork_exec, file_events.on_spawn, "_posixsubprocess")
         variables: Any = type(os.environ)
         variables.__getitem__ = self._wrap_lookup(variables.__getitem__)
         builtins.__import__ = self._wrap_import(builtins.__import__)
@@ -260,8 +257,7 @@ class Observer:
         """A record of what the running task has done since this was last asked."""
         found: list[bytes] = []
 
-        def collect(_: object) -> None:
-            recording = self._current
+        def collect(recording: Recording, _: object) -> None:
             events = [*self._code.references, *recording.events[recording.flushed_count :]]
             recording.flushed_count = len(recording.events)
             found.append(self._record(recording, events))
@@ -277,12 +273,12 @@ class Observer:
             recording.dependencies([*tracker.inherited(events, code), *own], code, self._compiled.are_loaded)
         )
 
-    def _record_path_constants(self, _: object) -> None:
+    def _record_path_constants(self, recording: Recording, _: object) -> None:
         if self._code.paths is None:
             self._code.paths = paths_in(self._functions, has_code=True)
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
-                self._record_path(path)
+                file_events.record_path(recording, path)
 
     @property
     def events(self) -> Sequence[Dependency]:
@@ -292,7 +288,7 @@ class Observer:
     def add(self, *found: Dependency) -> None:
         """Add dependencies that only the caller can know."""
         if self._recording is not None:
-            self._handle(lambda _: self._events.extend(found), ())
+            self._handle(lambda recording, _: recording.events.extend(found), ())
         elif self._muted is not None:
             self._muted.events += found
 
@@ -306,7 +302,10 @@ class Observer:
         """A kernel is about to run these cells in a folder."""
         if self._recording is not None:
             self._handle(
-                lambda _: self._record_command([sys.executable, *(text for text, _ in cells)], folder, os.environ), ()
+                lambda recording, _: file_events.record_command(
+                    recording, [sys.executable, *(text for text, _ in cells)], folder, os.environ
+                ),
+                (),
             )
 
     def _tracker(self) -> ModuleTracker:
@@ -323,16 +322,17 @@ class Observer:
         return self._current.events
 
     def _handle(self, handler: Callable[..., object], arguments: Sequence[object]) -> None:
-        """Call a handler with the frame that has caused an event, unless it is the observer's own doing."""
+        """Call a handler with the recording and the frame of an event, unless it is the observer's own doing."""
         thread = self._thread
         if getattr(thread, "is_busy", False):
             return
         thread.is_busy = True
-        events = self._events
+        recording = self._current
+        events = recording.events
         count = len(events)
         try:
             frame = sys._getframe(1).f_back
-            handler(frame, *arguments)
+            handler(recording, frame, *arguments)
             if len(events) > count:
                 self._after_events(events[count:], frame)
         except Exception as problem:  # It would be raised in the task.
@@ -378,7 +378,7 @@ class Observer:
         def call(*arguments: Any) -> object:
             path = original(*arguments)
             if self._recording is not None and not frames.is_standard(sys._getframe(1)):
-                self._handle(self._on_path, (path,))
+                self._handle(file_events.on_path, (path,))
             return path
 
         return update_wrapper(call, original)
@@ -437,7 +437,14 @@ class Observer:
     # --- events ---
 
     def _on_import(
-        self, frame: FrameType | None, name: str, package: str | None, names: Any, count: int, module_count: int
+        self,
+        recording: Recording,
+        frame: FrameType | None,
+        name: str,
+        package: str | None,
+        names: Any,
+        count: int,
+        module_count: int,
     ) -> None:
         with suppress(ImportError):
             name = importlib.util.resolve_name(name, package)
@@ -454,12 +461,12 @@ class Observer:
         is_reference = frames.module_of(caller).startswith(_PICKLERS)
         wanted = [".".join([top, *inner[:length]]) for length in range(len(inner) + 1)]
         wanted += [f"{name}.{each}" for each in names or ()]
-        import_events = self._events[count:]
+        import_events = recording.events[count:]
         for each in filter(tracker.is_own, wanted):
             is_script = type(sys.modules.get(each)) is importer.ScriptModule
             if not is_script or not (is_reference or names in ([], ())):  # `pickle` looks for a function.
                 tracker.record_import(each, import_events, is_new=is_script or module_count != len(sys.modules))
-                self._events.append(Dependency(Kind.MODULE, each, "", REFERENCE if is_reference else ""))
+                recording.events.append(Dependency(Kind.MODULE, each, "", REFERENCE if is_reference else ""))
         if name not in sys.modules and not is_reference and not frames.is_library(caller):
             self._record_module_paths(name)
         if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
@@ -471,7 +478,7 @@ class Observer:
             if version := distributions.version_of(name):
                 self._new_packages.append(Dependency(Kind.PACKAGE, name, version))
 
-    def _on_find_spec(self, frame: FrameType | None, name: str) -> None:
+    def _on_find_spec(self, _: Recording, frame: FrameType | None, name: str) -> None:
         if not frames.is_library(frame):
             self._record_module_paths(name)
 
@@ -481,191 +488,27 @@ class Observer:
             for path in (f"{root}/{module.replace('.', '/')}{end}" for end in ("", ".py")):
                 self._current.add(Kind.EXISTS, path, states.kind_of(states.status_of(path)))
 
-    def _on_open(self, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
-        if type(path) is int or (type(path) is str and path == os.devnull):  # As for each program that is started.
-            return
-        if frames.module_of(frame).startswith("importlib._bootstrap"):
-            path = None if frames.is_importing(frame) else _module_source(path, flags)
-        elif (
-            not frames.is_observed(frame)
-            or flags & (os.O_DIRECTORY | os.O_PATH)
-            or (frames.module_of(frame) == "shutil" and not mode)
-        ):
-            return
-        if absolute := self._absolute(path):
-            if flags & os.O_APPEND and not flags & os.O_RDWR:
-                self._current.add(Kind.APPENDED, absolute)
-                return
-            if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
-                self._current.add_read(absolute)
-            if flags & _WRITE_FLAGS:
-                self._current.add_write(absolute)
-
-    def _on_change(self, frame: FrameType | None, path: object, *others: object) -> None:
-        is_relative_to_fd = len(others) > 0 and others[-1] not in (None, -1) and not os.path.isabs(str(path))
-        if not is_relative_to_fd and frames.is_observed(frame) and (absolute := self._absolute(path)):
-            self._current.add_write(absolute)
-
-    def _on_rename(self, frame: FrameType | None, source: object, target: object, *folders: object) -> None:
-        if frames.is_observed(frame):
-            for path, folder in zip((source, target), folders, strict=True):
-                self._on_change(frame, path, folder)
-
-    def _on_pattern(self, frame: FrameType | None, *arguments: object) -> None:
-        pattern = os.fsdecode(next(each for each in reversed(arguments) if isinstance(each, str | bytes | PurePath)))
-        *folders, last = pattern.split("/")
-        self._current.patterns[last or "*"] = None
-        if any(map(glob.has_magic, folders)) or (frame is not None and frame.f_code.co_name == "rglob"):
-            self._current.patterns[""] = None
-
-    def _on_listing(self, frame: FrameType | None, path: object) -> None:
-        if frames.is_observed(frame) and (absolute := self._absolute("." if path is None else path)):
-            standard = [each for _, each in zip(range(8), frames.stack(frame), strict=False)]
-            own = next((index for index, each in enumerate(standard) if not frames.is_standard(each)), len(standard))
-            is_search = any(
-                frames.module_of(each) == "glob" or "select" in each.f_code.co_name for each in standard[:own]
-            )
-            patterns = "/".join(self._current.patterns) if is_search else ""
-            self._current.add_listing(absolute, patterns)
-            if frame is not None and "scandir" in frame.f_code.co_names and not frames.is_library(frame):
-                for entry in states.entries_of(absolute):  # Nobody sees whether it asks them for their times.
-                    self._current.add(Kind.READ, entry.path, states.file_state(entry.path, -1), MEASURED)
-
-    def _on_status(self, frame: FrameType | None, path: object) -> None:
-        while frame is not None and frames.is_standard(frame) and frame.f_code.co_name in ("stat", "lstat"):
-            frame = frame.f_back
-        if frame is None:
-            return
-        function = frame.f_code.co_name
-        if not frames.is_standard(frame) or function in _STAT_FUNCTIONS:
-            if frames.is_library(frame.f_back if function in _STAT_FUNCTIONS else frame):
-                self._on_path(frame, path)
-            elif absolute := self._absolute(path):
-                self._current.add(Kind.READ, absolute, states.file_state(absolute, -1), MEASURED)
-        elif function in _EXISTS and frames.is_observed(frame):
-            caller = next((each for each in frames.stack(frame) if each.f_code.co_name not in _EXISTS), frame)
-            if not (frames.is_standard(caller) and caller.f_code.co_name in _INCIDENTAL_CALLERS) and (
-                absolute := self._absolute(path)
-            ):
-                self._current.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
-                if frames.is_library(caller):
-                    self._record_path(absolute)
-
-    def _on_variable(self, _: FrameType | None, reader: FrameType, name: str) -> None:
+    def _on_variable(self, _: Recording, __: FrameType | None, reader: FrameType, name: str) -> None:
         if not frames.is_library(reader) and not frames.module_of(reader).startswith("meshflow."):
             self.record_variable(name)
-
-    def _on_getcwd(self, frame: FrameType | None) -> None:
-        if not frames.is_library(next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)):
-            self._absolute(".")
-
-    def _on_link(self, frame: FrameType | None, path: object) -> None:
-        if frames.is_observed(frame) and (absolute := self._absolute(path)):
-            self._current.add(Kind.LINK, absolute, states.link_state(absolute))
-
-    def _on_path(self, frame: FrameType | None, path: object) -> None:
-        if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
-            return
-        if frames.is_observed(frame):
-            self._record_path(path)
-
-    def _on_library_path(self, frame: FrameType | None, path: object) -> None:
-        """A library prepares a path for its compiled code. A dataset may be a whole folder."""
-        if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
-            return
-        if not frames.is_library(frame) or frames.is_importing_library(frame):
-            return self._on_path(frame, path)
-        if not isinstance(path, str | bytes | PurePath) or not frames.is_observed(frame):
-            return
-        self._record_path(path)
-        absolute, is_reading = os.path.abspath(os.fsdecode(path)), frames.is_reading(frame)
-        kind = states.kind_of(states.status_of(absolute)) if dependency_name(absolute) else None
-        enclosing = (os.getcwd(), gettempdir(), *(importer.active.origin.roots if importer.active else ()))
-        if is_reading is False:
-            self._current.add_output(absolute)
-        if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in enclosing):
-            self._current.watch_folder(self._absolute(path), is_input=bool(is_reading))
-        elif kind == dependencies.FILE and is_reading and not absolute.endswith(".py"):
-            self._current.add_read(absolute)
-        elif kind == dependencies.ABSENT and glob.has_magic(absolute):
-            self._current.watch_matches(self._absolute(path))
-
-    def _record_path(self, path: object) -> None:
-        if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < _MAX_PATH:
-            if not text.startswith("/") and states.kind_of(states.status_of(text)) == dependencies.FILE:
-                self._absolute(text)
-            self._current.add_reference(os.path.abspath(text))
-
-    def _on_library(self, frame: FrameType | None, path: object) -> None:
-        if path and not frames.is_importing_library(frame):
-            self._current.has_programs = True
-            self._record_path(path)
-
-    def _on_database(self, frame: FrameType | None, path: Any) -> None:
-        text = os.fsdecode(path)
-        text = unquote(urlsplit(text).path) if text.startswith("file:") else text
-        if text not in ("", ":memory:") and frames.is_observed(frame) and (absolute := self._absolute(text)):
-            self._current.watch_file(absolute)
-            if "mode=ro" not in os.fsdecode(path):
-                self._current.add_output(absolute)
-            self._current.add_read(f"{absolute}-wal")  # Rows of a writer that is still open.
 
     def _on_hdf5(self, item: Any, *_: object) -> None:
         """A link or a virtual dataset may lead to another file."""
 
-        def name(_: object) -> None:
+        def name(recording: Recording, _: object) -> None:
             file = os.fsdecode(sys.modules["h5py"].h5f.get_name(item.id))
             sources = item.virtual_sources() if getattr(item, "is_virtual", False) else ()
             for path in (file, *(os.path.join(os.path.dirname(file), each.file_name) for each in sources)):
-                self._record_path(path)
+                file_events.record_path(recording, path)
 
         if self._recording is not None:
             self._handle(name, ())
 
-    def _on_fork(self, _: FrameType | None) -> None:
+    def _on_fork(self, recording: Recording, _: FrameType | None) -> None:
         if self._forks is None:
             self._pid, self._forks = os.getpid(), linux.memfd_create("meshflow-dependencies")
-            self._current.has_forks = True
+            recording.has_forks = True
             fcntl.fcntl(self._forks, fcntl.F_SETFL, os.O_APPEND)
-
-    def _on_command(self, frame: FrameType | None, program: Any, arguments: Any, folder: Any, environment: Any) -> None:
-        if frames.is_importing_library(frame) or any(
-            frames.module_of(each).startswith(_KERNEL_MODULES) for each in frames.stack(frame)
-        ):
-            return
-        listed = [arguments] if isinstance(arguments, str | bytes | PurePath) else list(arguments)
-        words = [os.fsdecode(each) for each in (program or listed[0], *listed[1:])]
-        variables = {os.fsdecode(name): os.fsdecode(text) for name, text in (environment or os.environ).items()}
-        self._record_command(words, os.fsdecode(folder or "."), variables)
-
-    def _on_spawn(self, frame: FrameType | None, arguments: Any) -> None:
-        """`multiprocessing` and joblib start their workers without an audit event."""
-        if frames.module_of(frame) != "subprocess" and not any(
-            b"resource_tracker" in os.fsencode(each) for each in arguments
-        ):
-            self._record_command([sys.executable], "/", os.environ)
-
-    def _on_exec(self, frame: FrameType | None, program: Any, arguments: Any, environment: Any) -> None:
-        self._on_command(frame, program, arguments, None, environment)
-
-    def _record_command(self, words: Sequence[str], folder: str, environment: Any) -> None:
-        referenced = commands.parse_command(words, os.path.abspath(folder), environment)
-        if self._current.add_command(referenced, os.path.abspath(folder)) and not os.path.isabs(folder):
-            self._absolute(".")
-        if commands.has_python(referenced):
-            self._events.extend(modules.snapshot_modules(CodeVersion.active()))
-
-    def _absolute(self, path: object) -> str:
-        """The absolute form of a path that counts; empty for all others, and for descriptors."""
-        if not isinstance(path, str | bytes | os.PathLike):
-            return ""
-        text = os.fsdecode(path)
-        absolute = os.path.abspath(text)
-        if not dependency_name(absolute):
-            return ""
-        if not text.startswith("/") and dependency_name(folder := os.getcwd()):
-            self._events.append(Dependency(Kind.CWD, folder))
-        return absolute
 
 
 class _Switch:
@@ -682,15 +525,6 @@ class _Switch:
         observer._recording, observer._muted = other
 
     __exit__ = __enter__
-
-
-def _module_source(path: object, flags: int) -> str | None:
-    """The file of a module that `importlib` opens. None for those of the snapshot, which count as modules."""
-    if flags & _WRITE_FLAGS or not isinstance(path, str):
-        return None
-    with suppress(ValueError):
-        path = importlib.util.source_from_cache(path)
-    return path if dependency_name(path).startswith("/") else None
 
 
 def _failure(problem: Exception) -> Dependency:

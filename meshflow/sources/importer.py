@@ -37,7 +37,8 @@ from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import importing_script, inspecting
-from meshflow.sources.snapshot import MOVED, pop_shadowed_modules, unpack_files
+from meshflow.sources.shadowing import pop_shadowed_modules
+from meshflow.sources.snapshot import MOVED, unpack_files
 from meshflow.sources.state import module_values
 
 if TYPE_CHECKING:

@@ -26,7 +26,9 @@ from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
-from meshflow.sources.snapshot import PinnedFile, Snapshot, imports_of, pin_file, take_snapshot
+from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.snapshot_builder import take_snapshot
+from meshflow.sources.source_files import PinnedFile, imports_of, pin_file
 from meshflow.sources.state import module_values, settings, unsent
 from meshflow.sources.state.changed_values import ProgramValues
 

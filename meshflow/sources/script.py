@@ -34,7 +34,9 @@ from meshflow.moved import former_names
 from meshflow.sources.import_guard import importing_script, redirect_output
 from meshflow.sources.importer import Origin
 from meshflow.sources.local_modules import LocalModuleFinder
-from meshflow.sources.snapshot import Snapshot, pop_shadowed_modules, shadowing_warning, take_snapshot
+from meshflow.sources.shadowing import pop_shadowed_modules, shadowing_warning
+from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.state import settings, unsent
 
 _MAX_FOLDERS_NAMED = 5

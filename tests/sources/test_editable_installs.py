@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from meshflow.dependencies.states import module_state
-from meshflow.sources.snapshot import take_snapshot, unpack_files
+from meshflow.sources.snapshot import unpack_files
+from meshflow.sources.snapshot_builder import take_snapshot
 from tests.skips import needs
 
 pytestmark = pytest.mark.slow
@@ -20,7 +21,7 @@ TAKE = """
 import pickle, site, sys
 from pathlib import Path
 from meshflow.sources.importer import Origin
-from meshflow.sources.snapshot import take_snapshot
+from meshflow.sources.snapshot_builder import take_snapshot
 
 site.addsitedir(str(Path("site-packages").resolve()))
 script = Path("flows/flow.py").resolve()

@@ -14,10 +14,10 @@ from types import ModuleType
 import click
 import pytest
 
-from meshflow.sources import importer, snapshot
+from meshflow.sources import importer, snapshot_builder
 from meshflow.sources.importer import Origin, SnapshotProvider, activate, failure_hint
 from meshflow.sources.script import Script
-from meshflow.sources.snapshot import take_snapshot
+from meshflow.sources.snapshot_builder import take_snapshot
 from tests.models.conftest import WriteScript
 
 
@@ -127,7 +127,7 @@ def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
 def test_package_data_omitted_from_snapshot_is_read_from_original_path(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "MAX_BYTES", 1000)
+    monkeypatch.setattr(snapshot_builder, "MAX_BYTES", 1000)
     script = write_script("flows/flow.py", "import large_beam")
     write_script("flows/large_beam/__init__.py", "")
     write_script("flows/large_beam/large.txt", 1000 * "x")

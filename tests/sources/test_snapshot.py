@@ -9,8 +9,9 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter.loaded_modules import is_installed
-from meshflow.sources import snapshot
-from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, take_snapshot, unpack_digests, unpack_files
+from meshflow.sources import snapshot_builder
+from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, unpack_digests, unpack_files
+from meshflow.sources.snapshot_builder import take_snapshot
 
 
 def write(folder: Path, *names: str, text: str = "") -> Path:
@@ -51,7 +52,7 @@ def test_library_folders_are_ordered_after_script_folder(tmp_path: Path) -> None
 def test_snapshot_of_large_folder_includes_only_imported_modules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "_SMALL_FILES", 3)
+    monkeypatch.setattr(snapshot_builder, "_SMALL_FILES", 3)
     script = write(tmp_path, "flow.py", text="def f():\n    from peaks import find")
     write(tmp_path, "peaks.py", text="import os, widths as w")
     write(tmp_path, "widths.py", *(f"other_{number}.py" for number in range(4)))
@@ -61,7 +62,7 @@ def test_snapshot_of_large_folder_includes_only_imported_modules(
 def test_snapshot_of_large_folder_includes_module_named_in_string(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "_SMALL_FILES", 3)
+    monkeypatch.setattr(snapshot_builder, "_SMALL_FILES", 3)
     script = write(tmp_path, "flow.py", text="def f(kind):\n    return import_module(f'shapes.{kind}')")
     write(tmp_path, "shapes/gauss.py", *(f"other_{number}.py" for number in range(4)))
     found = take(script)
@@ -69,8 +70,8 @@ def test_snapshot_of_large_folder_includes_module_named_in_string(
 
 
 def test_large_data_folders_are_skipped_without_hiding_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot, "MAX_FILES", 5)
-    monkeypatch.setattr(snapshot, "_MAX_SCANNED", 8)
+    monkeypatch.setattr(snapshot_builder, "MAX_FILES", 5)
+    monkeypatch.setattr(snapshot_builder, "_MAX_SCANNED", 8)
     frames = [f"{number}.tif" for number in range(10)]
     write(tmp_path, *(f"beam/a/{frame}" for frame in frames), "beam/__init__.py", "beam/core.py")
     write(tmp_path, *(f"scans/a/{frame}" for frame in frames), "scans/a/late.py", "scans/b/fit.py", "scans/tools.py")
@@ -93,7 +94,7 @@ def test_module_shadowed_by_stdlib_is_logged_once(tmp_path: Path, caplog: pytest
 def test_snapshot_without_script_includes_only_imported_modules_of_large_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot, "_FEW_FILES", 3)
+    monkeypatch.setattr(snapshot_builder, "_FEW_FILES", 3)
     monkeypatch.syspath_prepend(tmp_path)
     write(tmp_path, "trials/__init__.py", "trials/deep/__init__.py", "trials/frame.tif", "trials/other.py")
     write(
@@ -112,7 +113,7 @@ def test_snapshot_without_script_includes_only_imported_modules_of_large_package
 
 
 def test_oversized_files_are_omitted_and_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot, "MAX_BYTES", 1000)
+    monkeypatch.setattr(snapshot_builder, "MAX_BYTES", 1000)
     script = write(tmp_path, "flow.py", text="import beam, peaks")
     write(tmp_path, "beam/__init__.py", "beam/small.csv", "peaks.py")
     large = [write(tmp_path, name, text=1000 * "#") for name in ("beam/large.csv", "peaks.py")]

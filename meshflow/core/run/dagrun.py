@@ -28,10 +28,9 @@ Invariants:
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
 
-from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar, assert_never
+from collections.abc import Iterable, Iterator, Sequence
+from typing import assert_never
 
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
@@ -39,8 +38,9 @@ from meshflow.core.run.needs import Needs
 from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
+from meshflow.core.run.task_graph import TaskGraph
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -62,8 +62,6 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.structs import Struct, replace
-
-T = TypeVar("T")
 
 _UNLOCKS = (State.COMPLETED, State.SKIPPED, State.STOPPED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
@@ -94,21 +92,8 @@ def merge_steps(steps: Sequence[Step]) -> Step:
     return Step(tuple(sorted(ready)), tuple(ended), tuple([name for step in steps for name in step.unknown_limits]))
 
 
-def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
-    """The same as a list. Tasks without an entry share one empty tuple."""
-    every: list[Sequence[T]] = [()] * count
-    for task, own in some.items():
-        every[task] = own
-    return every
-
-
-def _as_split(shape: TaskSpec) -> TaskSpec:
-    """Splitting lists calls no code of the task, so it may be repeated with the same result."""
-    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
-
-
-class DagRun:
-    """The state of one dag run. Tasks are identified by their index in the dag; instances have higher numbers.
+class DagRun(TaskGraph):
+    """The state of one dag run.
     `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more.
     `is_streaming`: whether mapped tasks follow each other, and leave large rows on their nodes.
     `keep_going`: whether the run goes on after failures."""
@@ -116,19 +101,16 @@ class DagRun:
     def __init__(
         self, spec: DagSpec, *, keeps_ends: bool = True, is_streaming: bool = True, keep_going: bool = False
     ) -> None:
-        self.tasks = given = Tasks.of(spec.tasks)
+        given = Tasks.of(spec.tasks)
         count, kinds = len(given), given.kinds()
-        if any(shape.splits is not None for shape in kinds):
-            self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
-            self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
-        self.spec = spec
         self._keep_going = keep_going
         has_cleanups = any(shape.always for shape in kinds)
         self._cleanups = {task: None for task in range(count * has_cleanups) if given.shapes[task].always}
         """The tasks with `always` that have not ended."""
         self._is_tolerant = keep_going or has_cleanups or any(shape.skip_failed for shape in kinds)
+        # With tolerated failures, what is blocked would otherwise depend on the owner.
+        super().__init__(spec, given, kinds, is_streaming=is_streaming or self._is_tolerant)
         self.missing = Failures()
-        self.is_streaming = is_streaming or self._is_tolerant  # Otherwise, what is blocked would depend on the owner.
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
         """The number of the last attempt that was started; 0: none."""
@@ -148,32 +130,15 @@ class DagRun:
         """The number of ended tasks."""
         self.counts = Counts(count)
         """How far the run has come, for people."""
-        self._labels: dict[int, str] = {}
-        """`{mapped task: the labels of its instances, as lines}`."""
         self._keeps_ends = keeps_ends
-        parents: dict[int, list[tuple[int, str | None]]] = {}
-        children: dict[int, list[int]] = {}
-        for edge in spec.edges:
-            parents.setdefault(edge.child, []).append((edge.parent, edge.slot))
-            children.setdefault(edge.parent, []).append(edge.child)
-        self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, count)
-        self._children: list[Sequence[int]] = _by_task(children, count)
         self._pending_parents = list(map(len, self._parents))
         self._pending_children = list(map(len, self._children))
         """The number of children that may still need the value of the task."""
         self._limits: dict[int, dict[str, None]] = {}
         """`{task: the selected successors}`, for tasks that have ended with a limit."""
-        self._instances: dict[int, range] = {}
-        """`{mapped task: its instances}`, after the task was split."""
         self._pending_instances: dict[int, int] = {}
         """`{mapped task: the number of instances that have not ended successfully}`, plus 1 while it is split again."""
-        self._mapped: dict[int, int] = {}
-        """`{instance: its mapped task}`."""
         self.rows = Rows()
-        self._followed: dict[int, list[int]] = {}
-        """`{mapped task: the parents that its instances follow}`, after the task was split."""
-        self._opened: dict[tuple[int, int], None] = {}
-        """The edges, as (parent, child), at which a child does not wait for further instances of the parent."""
         self._large_rows: dict[int, None] = {}
         """The mapped tasks with rows in parts of blobs."""
         self.held: dict[int, Value] = {}
@@ -198,9 +163,6 @@ class DagRun:
         if not self.missing.tolerated or self.end_state is not State.FAILED or self.ended is not None:
             return self.end_state, self.reason
         return self.end_state, self.missing.summary(self.reason, self._describe)
-
-    def _describe(self, task: int) -> str:
-        return f"{self.tasks.names[task]} {self._label(task)}".strip()
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
@@ -229,14 +191,6 @@ class DagRun:
         pending, states = self._pending_parents, self.states
         return [task for task in tasks if not pending[task] and not states[task].is_final]
 
-    def has_parents(self, task: int) -> bool:
-        """Whether the task is not a root."""
-        return bool(self._parents[task]) or task in self._mapped
-
-    def mapped_name(self, task: int) -> str:
-        """The name of the mapped task to which this instance belongs; empty if the task is not an instance."""
-        return self.tasks.names[self._mapped[task]] if task in self._mapped else ""
-
     def kind(self, task: int) -> object:
         """The properties that all tasks of a pack have in common."""
         return (None if task in self._mapped else self._kind(task)) or task
@@ -253,51 +207,11 @@ class DagRun:
                 return [tasks[start : start + size] for start in range(0, len(tasks), size)]
         return packs(tasks, self.kind, size)
 
-    def only_child(self, task: int) -> int | None:
-        """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
-        children = () if task in self._mapped else self._children[task]
-        return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
-
-    def only_parent(self, task: int) -> int | None:
-        """The task whose `only_child` this one is; None: there is no such task."""
-        parents = self._parents[task]
-        return parents[0][0] if len(parents) == 1 and self.only_child(parents[0][0]) == task else None
-
-    def instances(self, task: int) -> Sequence[int]:
-        """The instances of a mapped task that was split."""
-        return self._instances.get(task, ())
-
-    def followed(self, task: int) -> Sequence[int]:
-        """The parents whose instances a mapped task follows, or will follow if it is split now."""
-        if task in self._instances:
-            return self._followed.get(task, ())
-        return self._to_follow(task) if self.is_streaming else ()
-
-    def earlier_labels(self, task: int) -> str:
-        """The labels of the mapped task whose results are the elements of this one; empty: there are none."""
-        names = self.tasks.shapes[task].follows
-        parents = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in names]
-        return next((self._labels[parent] for parent in parents if parent in self._labels), "")
-
-    def _label(self, task: int) -> str:
-        mapped = self._mapped.get(task, task)
-        lines = self._labels[mapped].split("\n") if mapped != task and mapped in self._labels else []
-        return "".join(lines[task - self._instances[mapped].start :][:1]) if lines else ""
-
-    def _to_follow(self, task: int) -> list[int]:
-        names = self.tasks.shapes[task].follows
-        parents = self._parents[task] if names else ()
-        return [parent for parent, _ in parents if self.instances(parent) and self.tasks.names[parent] in names]
-
     def streams(self, task: int) -> bool:
         """Whether the job of a task names the elements of a list instead of containing them."""
         if task in self._mapped:
             return self._mapped[task] in self._followed or self._mapped[task] in self._large_rows
         return bool(self.followed(task))
-
-    def mapped_of(self, task: int) -> int:
-        """The mapped task of an instance; for other tasks, the task itself."""
-        return self._mapped.get(task, task)
 
     def awaited(self, task: int, most: int) -> list[int]:
         """The tasks that must end before this one can start; nothing if it has more than `most` parents. For a
@@ -518,11 +432,6 @@ class DagRun:
         for child in waiting:
             self._pending_parents[child] += 1
 
-    def _successors(self, task: int) -> Sequence[int]:
-        """The children that wait for a task with all its instances."""
-        children = self._children[task]
-        return [child for child in children if (task, child) not in self._opened] if self._opened else children
-
     def _note_large(self, task: int, rows: Sequence[Value]) -> None:
         """If a split has left rows in blobs, its inputs stay known, and a blob that it has written is only needed for
         these rows."""
@@ -618,16 +527,6 @@ class DagRun:
         for parent, slot in self._parents[task]:
             yield from () if parent in followed or slot == AFTER_SLOT else self._ended_of(parent)
 
-    def consumers(self, task: int) -> Sequence[int]:
-        """The tasks that get the value of this task, including the instances of mapped tasks."""
-        children = self._children[task]
-        return [*children, *self._children[self._mapped[task]]] if task in self._mapped else children
-
-    def first_consumers(self, task: int, most: int) -> Sequence[int]:
-        """Some of these tasks, in a time that does not grow with their number."""
-        own = self._children[task][:most]
-        return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
-
     def _unlock(self, entry: TaskEnded, *, is_renewed: bool) -> Step:
         """Update the children of a task that is done. Skipped and blocked tasks are processed in the same way, breadth
         first, without recursion."""
@@ -692,21 +591,6 @@ class DagRun:
                     return causes[gaps[0]]
         return None
 
-    def _skips_failed(self, mapped: int) -> bool:
-        return self.tasks.shapes[mapped].skip_failed or any(map(self._skips_failed, self.followed(mapped)))
-
-    def _new_followers(self, mapped: int, limit: Sequence[str] | None) -> list[int]:
-        """The children that wait no longer for a mapped task, because an instance has ended with this limit."""
-        name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
-        children = self._children[mapped]
-        return [
-            child
-            for child in children[: bisect_left(children, len(self.spec.tasks))]  # Instances come last.
-            if name in shapes[child].follows
-            and (mapped, child) not in self._opened
-            and (limit is None or names[child] in limit or shapes[child].force_run)
-        ]
-
     def _may_run(self, task: int) -> bool:
         name, missing = self.tasks.names[task], self.missing.causes
         if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
@@ -722,12 +606,6 @@ class DagRun:
             ):
                 return True
         return False
-
-    def _unknown_limits(self, parent: int, entry: TaskEnded) -> tuple[str, ...]:
-        if not entry.limit:
-            return ()
-        names = {self.tasks.names[child] for child in self._children[parent]}
-        return tuple(name for name in entry.limit if name not in names)
 
     def _stop(self, stop: Stop, state: State, reason: str) -> Step:
         is_first = self.stop is Stop.NONE

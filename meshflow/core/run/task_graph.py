@@ -1,0 +1,145 @@
+"""The graph of a dag run: the tasks and edges of its dag, and the instances that its mapped tasks have added.
+
+It knows no states. `DagRun` extends it, because asking another object would cost a call for each task.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeVar
+
+from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec
+from meshflow.protocol.records import (
+    TaskEnded,
+)
+
+T = TypeVar("T")
+
+
+def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
+    """The same as a list. Tasks without an entry share one empty tuple."""
+    every: list[Sequence[T]] = [()] * count
+    for task, own in some.items():
+        every[task] = own
+    return every
+
+
+def _as_split(shape: TaskSpec) -> TaskSpec:
+    """Splitting lists calls no code of the task, so it may be repeated with the same result."""
+    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
+
+
+class TaskGraph:
+    """Tasks are identified by their index in the dag; instances have higher numbers. `given` are the tasks of the dag,
+    and `kinds` their different shapes."""
+
+    def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec], *, is_streaming: bool) -> None:
+        self.tasks = given
+        if any(shape.splits is not None for shape in kinds):
+            self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
+            self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
+        self.spec = spec
+        self.is_streaming = is_streaming
+        parents: dict[int, list[tuple[int, str | None]]] = {}
+        children: dict[int, list[int]] = {}
+        for edge in spec.edges:
+            parents.setdefault(edge.child, []).append((edge.parent, edge.slot))
+            children.setdefault(edge.parent, []).append(edge.child)
+        self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, len(given))
+        self._children: list[Sequence[int]] = _by_task(children, len(given))
+        self._instances: dict[int, range] = {}
+        """`{mapped task: its instances}`, after the task was split."""
+        self._mapped: dict[int, int] = {}
+        """`{instance: its mapped task}`."""
+        self._followed: dict[int, list[int]] = {}
+        """`{mapped task: the parents that its instances follow}`, after the task was split."""
+        self._opened: dict[tuple[int, int], None] = {}
+        """The edges, as (parent, child), at which a child does not wait for further instances of the parent."""
+        self._labels: dict[int, str] = {}
+        """`{mapped task: the labels of its instances, as lines}`."""
+
+    def has_parents(self, task: int) -> bool:
+        """Whether the task is not a root."""
+        return bool(self._parents[task]) or task in self._mapped
+
+    def only_child(self, task: int) -> int | None:
+        """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
+        children = () if task in self._mapped else self._children[task]
+        return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
+
+    def only_parent(self, task: int) -> int | None:
+        """The task whose `only_child` this one is; None: there is no such task."""
+        parents = self._parents[task]
+        return parents[0][0] if len(parents) == 1 and self.only_child(parents[0][0]) == task else None
+
+    def instances(self, task: int) -> Sequence[int]:
+        """The instances of a mapped task that was split."""
+        return self._instances.get(task, ())
+
+    def mapped_of(self, task: int) -> int:
+        """The mapped task of an instance; for other tasks, the task itself."""
+        return self._mapped.get(task, task)
+
+    def mapped_name(self, task: int) -> str:
+        """The name of the mapped task to which this instance belongs; empty if the task is not an instance."""
+        return self.tasks.names[self._mapped[task]] if task in self._mapped else ""
+
+    def consumers(self, task: int) -> Sequence[int]:
+        """The tasks that get the value of this task, including the instances of mapped tasks."""
+        children = self._children[task]
+        return [*children, *self._children[self._mapped[task]]] if task in self._mapped else children
+
+    def first_consumers(self, task: int, most: int) -> Sequence[int]:
+        """Some of these tasks, in a time that does not grow with their number."""
+        own = self._children[task][:most]
+        return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
+
+    def followed(self, task: int) -> Sequence[int]:
+        """The parents whose instances a mapped task follows, or will follow if it is split now."""
+        if task in self._instances:
+            return self._followed.get(task, ())
+        return self._to_follow(task) if self.is_streaming else ()
+
+    def _to_follow(self, task: int) -> list[int]:
+        names = self.tasks.shapes[task].follows
+        parents = self._parents[task] if names else ()
+        return [parent for parent, _ in parents if self.instances(parent) and self.tasks.names[parent] in names]
+
+    def _skips_failed(self, mapped: int) -> bool:
+        return self.tasks.shapes[mapped].skip_failed or any(map(self._skips_failed, self.followed(mapped)))
+
+    def _successors(self, task: int) -> Sequence[int]:
+        """The children that wait for a task with all its instances."""
+        children = self._children[task]
+        return [child for child in children if (task, child) not in self._opened] if self._opened else children
+
+    def _new_followers(self, mapped: int, limit: Sequence[str] | None) -> list[int]:
+        """The children that wait no longer for a mapped task, because an instance has ended with this limit."""
+        name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
+        children = self._children[mapped]
+        return [
+            child
+            for child in children[: bisect_left(children, len(self.spec.tasks))]  # Instances come last.
+            if name in shapes[child].follows
+            and (mapped, child) not in self._opened
+            and (limit is None or names[child] in limit or shapes[child].force_run)
+        ]
+
+    def _unknown_limits(self, parent: int, entry: TaskEnded) -> tuple[str, ...]:
+        if not entry.limit:
+            return ()
+        names = {self.tasks.names[child] for child in self._children[parent]}
+        return tuple(name for name in entry.limit if name not in names)
+
+    def earlier_labels(self, task: int) -> str:
+        """The labels of the mapped task whose results are the elements of this one; empty: there are none."""
+        names = self.tasks.shapes[task].follows
+        parents = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in names]
+        return next((self._labels[parent] for parent in parents if parent in self._labels), "")
+
+    def _label(self, task: int) -> str:
+        mapped = self._mapped.get(task, task)
+        lines = self._labels[mapped].split("\n") if mapped != task and mapped in self._labels else []
+        return "".join(lines[task - self._instances[mapped].start :][:1]) if lines else ""
+
+    def _describe(self, task: int) -> str:
+        return f"{self.tasks.names[task]} {self._label(task)}".strip()

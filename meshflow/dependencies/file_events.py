@@ -1,0 +1,237 @@
+"""What an event about a file or a program means for the recording of a task.
+
+`observer.py` calls the handlers, with the frame that has caused the event and the arguments of the event.
+"""
+
+import glob
+import importlib
+import importlib.util
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import PurePath
+from tempfile import gettempdir
+from types import FrameType
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from meshflow.dependencies import commands, frames, modules, states
+from meshflow.dependencies.paths import CodeVersion, dependency_name
+from meshflow.dependencies.recording import Recording
+from meshflow.protocol import dependencies
+from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
+from meshflow.sources import importer
+
+_KERNEL_MODULES = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
+_EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
+_STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
+_INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
+_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
+_MAX_PATH = 4096
+
+
+def on_open(recording: Recording, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
+    """A file is opened."""
+    if type(path) is int or (type(path) is str and path == os.devnull):  # As for each program that is started.
+        return
+    if frames.module_of(frame).startswith("importlib._bootstrap"):
+        path = None if frames.is_importing(frame) else _module_source(path, flags)
+    elif (
+        not frames.is_observed(frame)
+        or flags & (os.O_DIRECTORY | os.O_PATH)
+        or (frames.module_of(frame) == "shutil" and not mode)
+    ):
+        return
+    if absolute := _absolute(recording, path):
+        if flags & os.O_APPEND and not flags & os.O_RDWR:
+            recording.add(Kind.APPENDED, absolute)
+            return
+        if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
+            recording.add_read(absolute)
+        if flags & _WRITE_FLAGS:
+            recording.add_write(absolute)
+
+
+def on_change(recording: Recording, frame: FrameType | None, path: object, *others: object) -> None:
+    """A file or folder is removed, made or truncated."""
+    is_relative_to_fd = len(others) > 0 and others[-1] not in (None, -1) and not os.path.isabs(str(path))
+    if not is_relative_to_fd and frames.is_observed(frame) and (absolute := _absolute(recording, path)):
+        recording.add_write(absolute)
+
+
+def on_rename(recording: Recording, frame: FrameType | None, source: object, target: object, *folders: object) -> None:
+    """A file or folder is renamed."""
+    if frames.is_observed(frame):
+        for path, folder in zip((source, target), folders, strict=True):
+            on_change(recording, frame, path, folder)
+
+
+def on_pattern(recording: Recording, frame: FrameType | None, *arguments: object) -> None:
+    """A search by a pattern begins."""
+    pattern = os.fsdecode(next(each for each in reversed(arguments) if isinstance(each, str | bytes | PurePath)))
+    *folders, last = pattern.split("/")
+    recording.patterns[last or "*"] = None
+    if any(map(glob.has_magic, folders)) or (frame is not None and frame.f_code.co_name == "rglob"):
+        recording.patterns[""] = None
+
+
+def on_listing(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """A folder is listed."""
+    if frames.is_observed(frame) and (absolute := _absolute(recording, "." if path is None else path)):
+        standard = [each for _, each in zip(range(8), frames.stack(frame), strict=False)]
+        own = next((index for index, each in enumerate(standard) if not frames.is_standard(each)), len(standard))
+        is_search = any(frames.module_of(each) == "glob" or "select" in each.f_code.co_name for each in standard[:own])
+        patterns = "/".join(recording.patterns) if is_search else ""
+        recording.add_listing(absolute, patterns)
+        if frame is not None and "scandir" in frame.f_code.co_names and not frames.is_library(frame):
+            for entry in states.entries_of(absolute):  # Nobody sees whether it asks them for their times.
+                recording.add(Kind.READ, entry.path, states.file_state(entry.path, -1), MEASURED)
+
+
+def on_status(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """The status of a path is read: its existence, size or times."""
+    while frame is not None and frames.is_standard(frame) and frame.f_code.co_name in ("stat", "lstat"):
+        frame = frame.f_back
+    if frame is None:
+        return
+    function = frame.f_code.co_name
+    if not frames.is_standard(frame) or function in _STAT_FUNCTIONS:
+        if frames.is_library(frame.f_back if function in _STAT_FUNCTIONS else frame):
+            on_path(recording, frame, path)
+        elif absolute := _absolute(recording, path):
+            recording.add(Kind.READ, absolute, states.file_state(absolute, -1), MEASURED)
+    elif function in _EXISTS and frames.is_observed(frame):
+        caller = next((each for each in frames.stack(frame) if each.f_code.co_name not in _EXISTS), frame)
+        if not (frames.is_standard(caller) and caller.f_code.co_name in _INCIDENTAL_CALLERS) and (
+            absolute := _absolute(recording, path)
+        ):
+            recording.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
+            if frames.is_library(caller):
+                record_path(recording, absolute)
+
+
+def on_getcwd(recording: Recording, frame: FrameType | None) -> None:
+    """The current folder is read."""
+    if not frames.is_library(next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)):
+        _absolute(recording, ".")
+
+
+def on_link(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """A link is read."""
+    if frames.is_observed(frame) and (absolute := _absolute(recording, path)):
+        recording.add(Kind.LINK, absolute, states.link_state(absolute))
+
+
+def on_path(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """A path is built, and may go to compiled code."""
+    if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
+        return
+    if frames.is_observed(frame):
+        record_path(recording, path)
+
+
+def on_library_path(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """A library prepares a path for its compiled code. A dataset may be a whole folder."""
+    if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
+        return
+    if not frames.is_library(frame) or frames.is_importing_library(frame):
+        return on_path(recording, frame, path)
+    if not isinstance(path, str | bytes | PurePath) or not frames.is_observed(frame):
+        return
+    record_path(recording, path)
+    absolute, is_reading = os.path.abspath(os.fsdecode(path)), frames.is_reading(frame)
+    kind = states.kind_of(states.status_of(absolute)) if dependency_name(absolute) else None
+    enclosing = (os.getcwd(), gettempdir(), *(importer.active.origin.roots if importer.active else ()))
+    if is_reading is False:
+        recording.add_output(absolute)
+    if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in enclosing):
+        recording.watch_folder(_absolute(recording, path), is_input=bool(is_reading))
+    elif kind == dependencies.FILE and is_reading and not absolute.endswith(".py"):
+        recording.add_read(absolute)
+    elif kind == dependencies.ABSENT and glob.has_magic(absolute):
+        recording.watch_matches(_absolute(recording, path))
+
+
+def on_library(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """A shared library is loaded."""
+    if path and not frames.is_importing_library(frame):
+        recording.has_programs = True
+        record_path(recording, path)
+
+
+def on_database(recording: Recording, frame: FrameType | None, path: Any) -> None:
+    """A database of SQLite is opened."""
+    text = os.fsdecode(path)
+    text = unquote(urlsplit(text).path) if text.startswith("file:") else text
+    if text not in ("", ":memory:") and frames.is_observed(frame) and (absolute := _absolute(recording, text)):
+        recording.watch_file(absolute)
+        if "mode=ro" not in os.fsdecode(path):
+            recording.add_output(absolute)
+        recording.add_read(f"{absolute}-wal")  # Rows of a writer that is still open.
+
+
+def on_command(
+    recording: Recording, frame: FrameType | None, program: Any, arguments: Any, folder: Any, environment: Any
+) -> None:
+    """A program is started."""
+    if frames.is_importing_library(frame) or any(
+        frames.module_of(each).startswith(_KERNEL_MODULES) for each in frames.stack(frame)
+    ):
+        return
+    listed = [arguments] if isinstance(arguments, str | bytes | PurePath) else list(arguments)
+    words = [os.fsdecode(each) for each in (program or listed[0], *listed[1:])]
+    variables = {os.fsdecode(name): os.fsdecode(text) for name, text in (environment or os.environ).items()}
+    record_command(recording, words, os.fsdecode(folder or "."), variables)
+
+
+def on_spawn(recording: Recording, frame: FrameType | None, arguments: Any) -> None:
+    """`multiprocessing` and joblib start their workers without an audit event."""
+    if frames.module_of(frame) != "subprocess" and not any(
+        b"resource_tracker" in os.fsencode(each) for each in arguments
+    ):
+        record_command(recording, [sys.executable], "/", os.environ)
+
+
+def on_exec(recording: Recording, frame: FrameType | None, program: Any, arguments: Any, environment: Any) -> None:
+    """A program is started by a function of `os`."""
+    on_command(recording, frame, program, arguments, None, environment)
+
+
+def record_path(recording: Recording, path: object) -> None:
+    """The task names a path, which code that cannot be observed may use."""
+    if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < _MAX_PATH:
+        if not text.startswith("/") and states.kind_of(states.status_of(text)) == dependencies.FILE:
+            _absolute(recording, text)
+        recording.add_reference(os.path.abspath(text))
+
+
+def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
+    """The task runs this command in a folder."""
+    referenced = commands.parse_command(words, os.path.abspath(folder), environment)
+    if recording.add_command(referenced, os.path.abspath(folder)) and not os.path.isabs(folder):
+        _absolute(recording, ".")
+    if commands.has_python(referenced):
+        recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
+
+
+def _absolute(recording: Recording, path: object) -> str:
+    """The absolute form of a path that counts; empty for all others, and for descriptors."""
+    if not isinstance(path, str | bytes | os.PathLike):
+        return ""
+    text = os.fsdecode(path)
+    absolute = os.path.abspath(text)
+    if not dependency_name(absolute):
+        return ""
+    if not text.startswith("/") and dependency_name(folder := os.getcwd()):
+        recording.events.append(Dependency(Kind.CWD, folder))
+    return absolute
+
+
+def _module_source(path: object, flags: int) -> str | None:
+    """The file of a module that `importlib` opens. None for those of the snapshot, which count as modules."""
+    if flags & _WRITE_FLAGS or not isinstance(path, str):
+        return None
+    with suppress(ValueError):
+        path = importlib.util.source_from_cache(path)
+    return path if dependency_name(path).startswith("/") else None

@@ -1,0 +1,159 @@
+"""What is known of one file of the user: its digest, and the modules and libraries that it names."""
+
+import os
+import re
+import stat
+import sys
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from hashlib import blake2b
+from importlib.machinery import all_suffixes
+from typing import NamedTuple
+
+from meshflow.sources import shared_libraries
+
+SUFFIXES = tuple(all_suffixes())
+PACKAGE = "/__init__.py"
+ALWAYS_INSTALLED = sys.stdlib_module_names | {"meshflow"}
+PLUGINS = "importlib.metadata.entry_points"
+"""Code that uses this function may import the entry points of any distribution."""
+_SETTLED_NS = 100_000_000
+"""A file that has just changed may change again within one tick of the clock that sets its times."""
+_DIGEST_BYTES = 16
+_IMPORT = re.compile(
+    rb"^[ \t]*(?:from[ \t]+(\.*[A-Za-z_][\w.]*|\.+)(?:[ \t]+import[ \t]+(\([^)]*|[^\n#;]*))?|import[ \t]+([\w., \t]+))",
+    re.MULTILINE,
+)
+_WORD = re.compile(rb"\w+")
+_FINDERS = (b"import_module", b"__import__", b"run_module")
+_TEXT = re.compile(rb"""["']([A-Za-z_]\w*)""")
+"""The beginning of a text that may be the name of a module."""
+_LIBRARY = re.compile(rb"""["'/](\w+)\.so\b""")
+"""The name of a shared library in a text, as for `ctypes`."""
+
+
+class FileEntry(NamedTuple):
+    """An existing file."""
+
+    path: str
+    state: os.stat_result
+
+    @property
+    def size(self) -> int:
+        """In bytes."""
+        return self.state.st_size
+
+    @property
+    def is_module(self) -> bool:
+        """Whether it can be imported."""
+        return self.path.endswith(SUFFIXES)
+
+
+class FileInfo(NamedTuple):
+    """The state of a file when it was last read."""
+
+    state: tuple[int, ...]
+    """Its size, times and number; empty: the file may change again without a change of these."""
+    digest: str
+    imports: dict[str, None]
+    """Names in lines of a Python file that look like imports: names of modules, and of objects in them."""
+    libraries: Sequence[str] = ()
+    """The paths of the shared libraries that a compiled file finds beside it."""
+
+
+class PinnedFile(NamedTuple):
+    """The former state of a file."""
+
+    entry: FileEntry
+    file: FileInfo | None
+    content: tuple[bytes, bool]
+    """Its content, and whether it was a program."""
+
+
+_file_cache: dict[str, FileInfo] = {}
+"""Information about files that were read before. With it, submitting a workflow again only requires a look at the state
+of the files."""
+
+
+def stat_file(path: str) -> Iterator[FileEntry]:
+    """The file at a path, if there is one."""
+    with suppress(OSError):  # It may be a link to nowhere.
+        state = os.stat(path)
+        if stat.S_ISREG(state.st_mode):
+            yield FileEntry(path, state)
+
+
+def file_info(found: FileEntry) -> FileInfo | None:
+    """The information about a file; None if it cannot be read."""
+    path, at = found.path, found.state.st_ctime_ns
+    state = found.size, found.state.st_mtime_ns, at, found.state.st_ino
+    known = _file_cache.get(path)
+    if known is None or known.state != state:
+        is_settled = abs(time.time_ns() - at) > _SETTLED_NS
+        try:
+            data, _ = read_file(path)
+        except OSError:
+            return None
+        imports = parse_imports(data) if path.endswith(".py") else {}
+        libraries = shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else []
+        known = _file_cache[path] = FileInfo(state if is_settled else (), digest_of(data), imports, libraries)
+    return known
+
+
+def pin_file(path: str, digest: str) -> "PinnedFile | None":
+    """The current state of a module, for later snapshots; None: the file is not a module, or does not have this
+    digest."""
+    if path.endswith(SUFFIXES):
+        for found in stat_file(path):
+            with suppress(OSError):
+                pinned = PinnedFile(found, file_info(found), read_file(path))
+                return pinned if pinned.file and pinned.file.digest == digest == digest_of(pinned.content[0]) else None
+    return None
+
+
+def imports_of(script: str) -> Iterable[str]:
+    """The names of the modules that a file imports, and the names that it imports from them."""
+    return next((file.imports for found in stat_file(script) if (file := file_info(found))), {})
+
+
+def parse_imports(data: bytes) -> dict[str, None]:
+    """The names of the modules that this source may import, and of objects in them."""
+    names: dict[str, None] = {}
+    for source, members, modules in _IMPORT.findall(data):
+        for each in modules.split(b","):
+            names[each.strip().partition(b" ")[0].decode()] = None
+        if source:
+            names[source.decode()] = None
+            inside = source if source.endswith(b".") else source + b"."
+            names |= dict.fromkeys((inside + each).decode() for each in _WORD.findall(members))
+    if any(finder in data for finder in _FINDERS):
+        names |= dict.fromkeys(map(bytes.decode, _TEXT.findall(data)))
+    if b".so" in data:
+        names |= dict.fromkeys(map(bytes.decode, _LIBRARY.findall(data)))
+    if b"entry_points" in data:
+        names[PLUGINS] = None
+    names.pop("", None)
+    return names
+
+
+def top_of(name: str) -> str:
+    """The first part of a dotted name, which is a module or package; empty if the name is relative."""
+    return name.partition(".")[0]
+
+
+def absolute_name(name: str, path: str) -> str:
+    """The full name of a module that a file at this path, relative to its root, imports."""
+    above = len(name) - len(name.lstrip("."))
+    return ".".join([*path.split("/")[:-above], name[above:]]).rstrip(".") if above else name
+
+
+def read_file(path: str) -> tuple[bytes, bool]:
+    """The content of a file, and whether it is a program."""
+    with open(path, "rb") as file:
+        return file.read(), bool(os.fstat(file.fileno()).st_mode & stat.S_IXUSR)
+
+
+def digest_of(data: bytes) -> str:
+    """The digest by which a snapshot knows the content of a file."""
+    return blake2b(data, digest_size=_DIGEST_BYTES).hexdigest()
