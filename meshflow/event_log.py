@@ -58,10 +58,10 @@ def log_event(event: Event, build: int = 0) -> None:
     if _LOG.isEnabledFor(level):
         _LOG.log(level, "%s %s", text, hide_passwords(" ".join(_details(event))))
     if isinstance(event, MemberJoined) and build and not event.member.is_keeper and event.member.build != build:
-        age = "an older" if event.member.build < build else "a newer"
+        relation = "lacks features of this one" if event.member.build < build else "has features that this one lacks"
         log_problem(
-            f"node {event.member.name} has {age} build of MeshFlow than this one; "
-            "only nodes with the latest build manage runs; upgrade the others"
+            f"node {event.member.name} has a version of MeshFlow that {relation}; "
+            "only nodes with all features manage runs; upgrade the others"
         )
 
 

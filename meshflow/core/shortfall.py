@@ -37,7 +37,7 @@ def shortfall(needs: str, queue: str, nodes: Sequence[tuple[str, str]]) -> Short
         return None
     fix = _node_command(needs, queue)
     if not missing:
-        why = "its nodes have an older build of MeshFlow" if nodes else "no node serves it"
+        why = "its nodes have MeshFlow 0.1.0, which knows no needs" if nodes else "no node serves it"
         wanted = ", ".join(amount_text(*each) for each in amounts.items())
         return Shortfall(f"needs {wanted} on queue {queue!r}, but {why}", fix)
     names, nearest, has = min(missing, key=lambda each: sum(1 - each[2].get(at, 0) / amounts[at] for at in each[0]))

@@ -19,7 +19,7 @@ UNKNOWN = b"?"
 """The record of an attempt that was not observed to its end."""
 
 SINCE_BUILD = 5
-UNOBSERVED_NODE = "a node of an earlier build does not record what its tasks use, so a retry runs all tasks again"
+UNOBSERVED_NODE = "a node of version 0.1.0 does not record what its tasks use, so a retry runs all tasks again"
 """The note in the log of a dag run with tasks on a node whose `version.BUILD` is less than `SINCE_BUILD`."""
 
 ABSENT, FILE, FOLDER = "", "file", "folder"

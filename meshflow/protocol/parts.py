@@ -17,7 +17,7 @@ from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Reques
 from meshflow.protocol.structs import Struct
 
 MAX_WHOLE_BYTES = 512 * 1024 * 1024
-"""The largest value that is stored as one blob. All builds can read such values."""
+"""The largest value that is stored as one blob. All versions can read such values."""
 
 PART_BYTES = 8 * 1024 * 1024
 """The size of each part but the last. It belongs to the format of stores."""

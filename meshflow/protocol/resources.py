@@ -47,7 +47,7 @@ def cpus_of(text: str) -> int:
 
 
 def total_of(member: Member) -> Amounts:
-    """All that a node has. It is nothing if its build does not know needs."""
+    """All that a node has. It is nothing for a node of version 0.1.0."""
     return amounts_of(member.resources)
 
 

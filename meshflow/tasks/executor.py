@@ -96,4 +96,4 @@ def _mapping(fields: Mapping[str, Any], field: str) -> Any:
 
 
 Executor = StepExecutor
-"""Its name in the programs and pickles of earlier versions."""
+"""Its name in the programs and pickles of version 0.1.0."""

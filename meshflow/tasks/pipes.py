@@ -5,7 +5,7 @@ Each part of a pipe reports its exit code, and that it reads no more. A judge re
 its exit code.
 
 Invariants:
-1. Data flow through the pipe as before, without a further copy.
+1. Data flow through the pipe without a further copy.
 2. A part has failed if its code is not 0, unless its reader had gone before it ended. Programs differ in how they end
    then: by SIGPIPE, or with any code. A reader counts as gone when more data arrive for it, or after a second.
 3. If a part before the last has failed, the whole text ends with its code, also from `$(...)`, unless the text tests

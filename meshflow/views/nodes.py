@@ -106,13 +106,13 @@ def find_problems(
 
 
 def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
-    """Differences between nodes that cause problems: their builds of MeshFlow, and their clocks."""
+    """Differences between nodes that cause problems: their versions of MeshFlow, and their clocks."""
     statuses = [report.status for report in reports if report.status is not None]
     latest = max((status.member.build for status in statuses), default=0)
     outdated = [
         Problem(
             "earlier_build",
-            f"node {status.member.name} has an older build of MeshFlow (version {status.version}) than other nodes, "
+            f"node {status.member.name} has MeshFlow {status.version}, which lacks features of other nodes, "
             "so it manages no runs",
             "upgrade it",
         )

@@ -291,7 +291,7 @@ def test_rerun_reason_names_changed_fingerprint_parts() -> None:
 )
 def test_results_of_older_build_without_recorded_usage_are_recomputed(spec, log) -> None:
     plan, _ = Story({"d:1": log}, spec).retry(LINE)
-    assert again(plan) == dict.fromkeys("abc", "made by an earlier version of MeshFlow")
+    assert again(plan) == dict.fromkeys("abc", "made by MeshFlow 0.1.0")
 
 
 APART = made("a b c")

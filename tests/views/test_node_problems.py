@@ -1,5 +1,6 @@
 """What a person should know about a mesh."""
 
+import re
 from dataclasses import replace
 
 from meshflow.ids import NodeId
@@ -56,7 +57,7 @@ def test_node_with_older_build_is_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, build=1)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
-    assert trouble.text.startswith("node alice has an older build")
+    assert re.match(r"node alice has MeshFlow \S+, which lacks features of other nodes", trouble.text)
 
 
 def test_large_clock_skew_is_reported(mesh: FakeMesh) -> None:

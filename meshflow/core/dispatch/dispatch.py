@@ -37,7 +37,7 @@ _MIN_CANDIDATES = 16
 STREAMING_BUILD = 4
 """Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
 
-_STREAMING = " (on nodes of a later build)"
+_STREAMING = " (on nodes of version 0.2.0 or later)"
 
 
 def streaming(queue: str) -> str:

@@ -486,8 +486,8 @@ class Retry:
             yield from self._ask(SetFields(self._new, "data", dict(revision.changed)))
         if not exists:
             raise self._refusal(
-                "its document no longer exists, with the data that its tasks have stored (it was removed, or the run "
-                "ended with an older MeshFlow); submit it again"
+                "its document no longer exists, with the data that its tasks have stored "
+                "(it was removed); submit it again"
             )
 
     def _offer_elements(self, dag: OldDag) -> Steps[None]:

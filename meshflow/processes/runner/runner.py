@@ -100,7 +100,7 @@ longer one finds what it has left."""
 _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
 
-_OLD_OWNER = "the node that manages this run has an older build, which ignores what tasks need; upgrade it, and retry"
+_NEEDS_IGNORED = "the node that manages this run has version 0.1.0, which ignores what tasks need; upgrade it, and retry"
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -428,7 +428,7 @@ class TaskRunner:
             observer.end()
             return cached
         if task._job_needs and not job.needs:
-            raise UsageError(_OLD_OWNER)
+            raise UsageError(_NEEDS_IGNORED)
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
         workflow_id, dag_name = self._workflow_id, self._dag_name

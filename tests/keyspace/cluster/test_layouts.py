@@ -19,7 +19,7 @@ def held_by(*numbers: int, of: tuple[Keeper, ...]) -> Layout:
 
 
 SPREAD = Layout(7, keepers(2), (ShardHolders(3, (NodeId("node0"),)), ShardHolders(4, (NodeId("node1"),))) * 128)
-"""As earlier builds had it."""
+"""A stored layout in which the shards have different leaders."""
 
 
 def test_copies_are_on_other_hosts_while_there_are_any() -> None:
