@@ -97,7 +97,7 @@ def resolve(reference: Reference, config: Config) -> Resolved:
     """What a reference means. This runs no code of the user, and needs no mesh.
 
     Raises:
-        WorkflowNotFound: it names a Python file that does not exist.
+        WorkflowNotFound: it names a file that does not exist.
         FlowInvalid: it names a YAML file that cannot be read.
     """
     if isinstance(reference, WorkflowFunction):
@@ -117,10 +117,12 @@ def resolve(reference: Reference, config: Config) -> Resolved:
 
 
 def _resolve_yaml(path: Path) -> Composition | Template:
-    from meshflow.flows.errors import FlowInvalid
+    from meshflow.flows.errors import FlowFileNotFound, FlowInvalid
 
     try:
         document = read_document(file := YamlFile.read(path))
+    except FileNotFoundError:
+        raise FlowFileNotFound(f"there is no workflow file {str(path)!r}") from None
     except (UsageError, OSError) as problem:
         raise FlowInvalid(f"the flow of flows cannot be read: {problem}") from problem
     return Template(file) if "workflow" in document and "composing_flows" not in document else Composition(file)
@@ -229,9 +231,10 @@ def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
         case Template(file):
             from meshflow.executors.pool import DEFAULT_VOLUME
             from meshflow.flowserv import from_flowserv
+            from meshflow.flowserv.local_functions import with_local_functions
 
             volumes = {"volumes": [{"name": DEFAULT_VOLUME, "url": str(file.path.resolve().parent)}]}
-            workflow = Workflow.from_function(from_flowserv(file, executors=volumes))
+            workflow = Workflow.from_function(from_flowserv(with_local_functions(file), executors=volumes))
         case Script(path, dotted):
             workflow = Workflow(clear_data_store=False)
             workflow.load_file(path, dotted, validate_arguments=False, strict_dag=True)

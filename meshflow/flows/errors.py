@@ -17,6 +17,10 @@ class FlowInvalid(FlowError):
     """The description of a flow of flows has a wrong form. The message names the place and the allowed values."""
 
 
+class FlowFileNotFound(FlowInvalid, WorkflowNotFound):
+    """There is no YAML file with this path."""
+
+
 class CompositionInvalid(FlowError):
     """These flows cannot be combined: one is listed twice, follows itself, or is in a cycle, or two parameters would
     have the same name."""

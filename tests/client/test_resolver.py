@@ -12,6 +12,7 @@ from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
 from meshflow.flows import FlowInvalid
 from meshflow.models import Workflow
+from meshflow.packing.bundles import Bundle
 
 FILES = {
     "scan.py": "raise SystemExit('resolving imports nothing')",
@@ -65,6 +66,7 @@ def test_name_without_script_resolves_to_registered_flow(reference, name, versio
         ("gone.py", WorkflowNotFound),
         (Path("gone"), WorkflowNotFound),
         ("gone.yaml", FlowInvalid),
+        ("gone.yaml", WorkflowNotFound),
         ("cut.yaml", FlowInvalid),
     ],
 )
@@ -80,6 +82,27 @@ def test_yaml_file_is_parsed_once(name, kind, monkeypatch):
     monkeypatch.setattr(document, "load_yaml", lambda text, *more: parsed.append(text) or load(text, *more))
     assert prepare(config, name, {}).spec.name == Path(name).stem
     assert parsed == [FILES[name]]
+
+
+def template_with(function):
+    Path("lab/fitting").mkdir(parents=True)
+    Path("lab/lab_units.py").write_text("def scaled(value):\n    return 6 * value")
+    Path("lab/broken.py").write_text("import what_only_nodes_have")
+    for module in ("peaks.py", "fitting/__init__.py", "fitting/gauss.py"):
+        Path("lab", module).write_text("from lab_units import scaled\ndef fit():\n    return scaled(7)")
+    Path("lab/fit.yaml").write_text(f"workflow: {{steps: [{{name: fit, action: {{func: '{function}'}}}}]}}")
+    (dag,) = prepare(Config(), "lab/fit.yaml", {}).dags.values()
+    return Bundle(dag.payloads[dag.spec.tasks[0].payload]).task("fit")._func
+
+
+@pytest.mark.parametrize("function", ["peaks.fit", "peaks:fit", "fitting.fit", "fitting.gauss.fit"])
+def test_function_beside_a_template_is_sent_with_its_step(function):
+    assert template_with(function)() == 42
+
+
+def test_function_that_cannot_be_imported_beside_a_template_is_left_to_the_nodes():
+    with pytest.warns(UserWarning, match="'broken.fit' must be installed on the nodes.*what_only_nodes_have"):
+        assert template_with("broken.fit") == "broken.fit"
 
 
 def test_flow_that_names_a_yaml_file_is_refused_as_such():

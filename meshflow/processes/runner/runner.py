@@ -100,7 +100,9 @@ longer one finds what it has left."""
 _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
 
-_NEEDS_IGNORED = "the node that manages this run has version 0.1.0, which ignores what tasks need; upgrade it, and retry"
+_NEEDS_IGNORED = (
+    "the node that manages this run has version 0.1.0, which ignores what tasks need; upgrade it, and retry"
+)
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
