@@ -102,7 +102,7 @@ def test_chained_task_starts_only_when_predecessor_end_is_reported() -> None:
     assert driven.fold.is_done
 
 
-def test_node_of_older_build_gets_no_chains() -> None:
+def test_node_without_support_for_chains_gets_none() -> None:
     (job,) = in_a_row(build=SINCE_BUILD - 1).owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0),)
 

@@ -289,7 +289,7 @@ def test_rerun_reason_names_changed_fingerprint_parts() -> None:
 @pytest.mark.parametrize(
     ("spec", "log"), [(replace(LINE, ingredients=None), BROKEN), (LINE, (Noted(dependencies.UNOBSERVED_NODE), *BROKEN))]
 )
-def test_results_of_older_build_without_recorded_usage_are_recomputed(spec, log) -> None:
+def test_results_of_0_1_0_without_recorded_usage_are_recomputed(spec, log) -> None:
     plan, _ = Story({"d:1": log}, spec).retry(LINE)
     assert again(plan) == dict.fromkeys("abc", "made by MeshFlow 0.1.0")
 

@@ -173,7 +173,7 @@ def test_a_task_waits_in_silence_until_a_node_with_enough_time_joins() -> None:
     check_quiet(cluster)
 
 
-def test_a_node_of_an_older_build_gets_no_task_with_needs() -> None:
+def test_a_node_of_0_1_0_gets_no_task_with_needs() -> None:
     cluster = mesh(0)
     cluster.add_node(queues=("workflow", "dag"))
     old = cluster.nodes[cluster.add_node(queues=("task",))]

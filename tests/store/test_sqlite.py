@@ -183,7 +183,7 @@ def test_delayed_runs_do_not_slow_down_scan_for_due_runs(store: SqliteStore, pat
     assert steps_of_a_look(store) < 2 * alone
 
 
-def test_a_run_that_an_earlier_build_has_stored_for_later_is_not_due(store: SqliteStore, path: Path) -> None:
+def test_a_run_stored_for_later_in_an_old_format_is_not_due(store: SqliteStore, path: Path) -> None:
     ask(store, create(start_at=100.0))
     change(path, "UPDATE runs SET start_at = NULL")
     assert ask(store, ListRuns(is_open=True, starts_before=5.0)) == ()

@@ -101,7 +101,7 @@ def until(path: str) -> None:
         time.sleep(0.01)
 
 
-def test_each_kind_of_task_is_told_its_threads_and_devices(mesh: RealMesh) -> None:
+def test_each_kind_of_task_gets_its_threads_and_devices(mesh: RealMesh) -> None:
     shell = ShellTask("shell", "echo $cpus $$MKL_NUM_THREADS $$CUDA_VISIBLE_DEVICES", cpus=3, gpus=2)
 
     @workflow
@@ -141,7 +141,7 @@ def test_the_variables_of_a_program_do_not_replace_those_of_a_call(
     assert asyncio.run(call()) == ("3", "x,y")
 
 
-def test_a_task_that_runs_out_of_memory_gets_more_and_explain_tells_the_option(mesh: RealMesh, tmp_path: Path) -> None:
+def test_a_task_that_runs_out_of_memory_gets_more_and_explain_names_the_option(mesh: RealMesh, tmp_path: Path) -> None:
     hungry = task(allocate).options(memory="20 MB")
 
     @workflow

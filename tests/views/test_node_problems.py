@@ -53,7 +53,7 @@ def test_dependence_on_embedded_store_of_one_host_is_reported(mesh: FakeMesh) ->
     assert "host lab1 keeps the embedded store of this mesh for lab2" in trouble.text
 
 
-def test_node_with_older_build_is_reported(mesh: FakeMesh) -> None:
+def test_node_that_lacks_features_is_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, build=1)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"

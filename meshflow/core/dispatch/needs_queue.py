@@ -74,7 +74,7 @@ class NeedsQueue:
         """The lines that fit a node."""
         self._places: dict[RunId, dict[int, _Line]] = {}
         self._bookings: dict[NodeId, list[str]] = {}
-        self._told: dict[NodeId, tuple[object, float]] = {}
+        self._last_sent: dict[NodeId, tuple[object, float]] = {}
         """What each node was told last, and when."""
         self._owed: dict[NodeId, None] = {}
         """The nodes that must be told now."""
@@ -110,7 +110,7 @@ class NeedsQueue:
         """Update the living members."""
         self._members, self._by_id, self._fitting = members, None, {}
         if self.is_active:
-            self._told = {node: told for node, told in self._told.items() if node in self._nodes}
+            self._last_sent = {node: sent for node, sent in self._last_sent.items() if node in self._nodes}
             self._deferred = {node: lines for node, lines in self._deferred.items() if node in self._nodes}
             self._kinds = {}
             for line in sorted(self._all_lines(), key=lambda line: line.since):
@@ -190,7 +190,7 @@ class NeedsQueue:
             if not self._kinds[kind]:
                 del self._kinds[kind]
         if not self._kinds:
-            self._owed.update(dict.fromkeys(self._told))
+            self._owed.update(dict.fromkeys(self._last_sent))
 
     def _release_holders(self, line: _Line) -> None:
         self._owed.update(dict.fromkeys(line.holders))
@@ -251,12 +251,12 @@ class NeedsQueue:
         for node in [node for node in {**owed, **chosen} if node in self._nodes]:
             wants = self._wants_of(self._nodes[node], lines, now)
             content = [replace(want, waited_s=0.0) for want in wants]
-            before, told_at = self._told.get(node, ([], -math.inf))
-            if node in owed or content != before or (wants and now - told_at >= _REPEAT_S / 2):
+            before, sent_at = self._last_sent.get(node, ([], -math.inf))
+            if node in owed or content != before or (wants and now - sent_at >= _REPEAT_S / 2):
                 messages.append((node, wants))
-                self._told[node] = content, now
+                self._last_sent[node] = content, now
             if not wants:
-                self._told.pop(node, None)
+                self._last_sent.pop(node, None)
         self.is_active = bool(self._lines)
         return messages
 

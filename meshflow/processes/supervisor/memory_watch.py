@@ -2,13 +2,18 @@
 
 Nodes in batch jobs or under ssh seldom may create control groups, so memory is watched, not limited. A task may exceed
 its request as long as there is room: hours of work should not die on an empty machine.
+
+Only anonymous memory counts, because the kernel can drop cached and mapped files.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshflow.protocol.resources import size_text
-from meshflow.system import memory_use, process_tree
+from meshflow.system import process_tree
+from meshflow.system.control_groups import read_numbers
+
+_KIB = 1024
 
 
 class Running(NamedTuple):
@@ -28,12 +33,12 @@ class Victim(NamedTuple):
 
 def find_victim(tasks: Sequence[Running], limit_bytes: int) -> Victim | None:
     """The task that is furthest above its request, if all together use more than the limit."""
-    if not tasks or 0 < memory_use.host_bytes() <= limit_bytes:
+    if not tasks or 0 < _host_bytes() <= limit_bytes:
         return None
     trees = [process_tree.tree_of(task.pid) for task in tasks]
-    if sum(map(memory_use.rough_bytes, trees)) <= limit_bytes:
+    if sum(map(_rough_bytes, trees)) <= limit_bytes:
         return None
-    used = list(map(memory_use.exact_bytes, trees))
+    used = list(map(_exact_bytes, trees))
     place = max(range(len(tasks)), key=lambda place: used[place] - tasks[place].requested_bytes)
     if sum(used) <= limit_bytes or used[place] <= tasks[place].requested_bytes:
         return None
@@ -42,3 +47,19 @@ def find_victim(tasks: Sequence[Running], limit_bytes: int) -> Victim | None:
         f"{size_text(limit_bytes)} for all tasks"
     )
     return Victim(place, used[place], reason)
+
+
+def _host_bytes() -> int:
+    """The memory of all processes of the host; 0: it is unknown."""
+    return read_numbers("/proc", "meminfo").get("AnonPages:", 0) * _KIB
+
+
+def _rough_bytes(pids: Iterable[int]) -> int:
+    """The memory of these processes. Pages that forks share count for each of them."""
+    return sum(read_numbers(f"/proc/{pid}", "status").get("RssAnon:", 0) for pid in pids) * _KIB
+
+
+def _exact_bytes(pids: Iterable[int]) -> int:
+    """The same with each page counted once. For this, the kernel looks at all pages."""
+    found = {pid: read_numbers(f"/proc/{pid}", "smaps_rollup").get("Pss_Anon:") for pid in pids}
+    return sum(_rough_bytes((pid,)) if count is None else count * _KIB for pid, count in found.items())
