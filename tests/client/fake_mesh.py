@@ -23,6 +23,7 @@ from meshflow.session.connection.mesh import Mesh
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import ANSWERS_TOO_LARGE, TooLargeForMesh
+from meshflow.version import BUILD
 from tests.client.run_stories import OWNER, WORKER
 
 TIMEOUT_S = 5.0
@@ -189,6 +190,7 @@ def _member(node: NodeId, name: str, port: int, queues: tuple[str, ...]) -> Memb
         id=node,
         address=f"tcp://192.0.2.1:{port}",
         status=Status.ALIVE,
+        build=BUILD,
         name=name,
         host="lab1",
         pid=4000 + port,

@@ -92,6 +92,13 @@ def test_older_node_gets_no_streaming_instance() -> None:
     assert [job.task for allotment in driven.dispatcher.assign(0.0) for job in allotment.jobs] == [B1]
 
 
+def test_older_node_gets_no_task_that_it_would_misread() -> None:
+    driven = DrivenDag(dag("plain star", "", task("star", files=("raw/*",))))
+    driven.dispatcher.set_members([member(ME), member(ANN, build=STREAMING_BUILD), member(BOB)])
+    driven.begin()
+    assert [driven.owner.runnable_on([0, 1], node) for node in (BOB, ANN)] == [[0], [0, 1]]
+
+
 def test_streaming_instance_is_queued_only_after_split_is_logged() -> None:
     driven = DrivenDag(PIPE, split(A), ended(A1))
     driven.dispatcher.set_members([member(node, build=STREAMING_BUILD) for node in (ME, ANN, BOB)])

@@ -13,11 +13,12 @@ Invariants:
    attempt has the same number.
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 8. Tasks that free memory go before the other tasks of their priority (`order.py`).
-9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`).
+9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`, `old_nodes.py`).
 """
 
 import math
 from collections.abc import Sequence
+from functools import cached_property
 from typing import assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
@@ -33,6 +34,7 @@ from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import chains, order
 from meshflow.core.run.dagrun import DagRun, Step
+from meshflow.core.run.old_nodes import LaterTasks
 from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import finished_entry, lost_entry, out_of_memory_entry, retry_wait_s, returned_entry
@@ -182,8 +184,15 @@ class DagOwner:
         """The queue on which the task waits, its priority, the node that suits it best, and what it needs."""
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
-        is_streaming = self._dispatcher.is_mixed and not needs and self.fold.streams(task)
+        is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
         return streaming(spec.queue) if is_streaming else spec.queue, spec.priority, self.blobs.home(task), needs
+
+    @cached_property
+    def _later_tasks(self) -> LaterTasks:
+        return LaterTasks(self._definition)
+
+    def _needs_later_node(self, task: int) -> bool:
+        return self.fold.streams(task) or self.fold.tasks.shapes[task] in self._later_tasks
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -214,15 +223,16 @@ class DagOwner:
             found = [task for task in found if own.get(task, needs) == needs]
         if self._dispatcher.build(to) >= STREAMING_BUILD:
             return found
-        self._push([task for task in found if self.fold.streams(task)])
-        return [task for task in found if not self.fold.streams(task)]
+        self._push([task for task in found if self._needs_later_node(task)])
+        return [task for task in found if not self._needs_later_node(task)]
 
     def make_jobs(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
         not returned: after the log contains their start (invariant 3), or after the store has the inputs that are too
         large for a message."""
         jobs: list[DagJob] = []
-        knows_chains = self._dispatcher.build(to) >= chains.SINCE_BUILD
+        build = self._dispatcher.build(to)
+        knows_chains = build >= STREAMING_BUILD or (build >= chains.SINCE_BUILD and not self._later_tasks.kinds)
         for job, parent_inputs, waits in self._jobs.make(
             tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains
         ):

@@ -142,6 +142,7 @@ class Session:
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.start_times import start_of
+        from meshflow.session.runs.upgrade_check import check_nodes
 
         if id is not None and not (isinstance(id, str) and id.strip()):
             raise UsageError(
@@ -153,6 +154,7 @@ class Session:
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
         if earlier := self._submitted_before(id, record, submission):
             return earlier
+        check_nodes(record, submission, self.mesh)
         save_code(self, submission)
         with run_id_in_errors(record.run):
             for request in requests:

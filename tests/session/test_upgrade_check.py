@@ -1,0 +1,54 @@
+"""Which workflows get to nodes of version 0.1.0, and which are refused."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from meshflow import task, workflow
+from meshflow.core.run.old_nodes import LaterTasks
+from meshflow.errors import UsageError
+from meshflow.packing.submission import pack_dag
+from meshflow.session.runs.upgrade_check import check_nodes
+from meshflow.tasks import ShellTask
+from meshflow.version import BUILD
+from meshflow.volumes import Volume, find_files
+from tests.core.builders import ANN, BOB, member, workflow_record
+
+give = task(name="give")(lambda value=1: value)
+OLD = member(BOB, build=3, name="bob")
+
+
+def check(function, members, **fields):
+    submission = pack_dag("w", workflow(volume=Volume("lab", "/data/lab"))(function)())
+    check_nodes(workflow_record(**fields), submission, SimpleNamespace(living=lambda: members, nodes=list))
+    return submission
+
+
+def test_plain_workflow_goes_to_old_nodes():
+    (dag,) = check(lambda: give.options(cache=True).map([give(), 2]), [OLD]).dags.values()
+    assert not LaterTasks(dag).kinds
+
+
+@pytest.mark.parametrize(
+    ("function", "queue"),
+    [
+        (lambda: find_files("$name"), "task"),
+        (lambda: ShellTask("step", "true").map([{}]), "task"),
+        (lambda: give(give()["peak"]), "task"),
+        (lambda: (give(), give()), "task"),
+        (lambda: give.options(cpus=2)(), "task"),
+        (lambda: give.options(always=True)(), "dag"),
+        (lambda: give.options(skip_failed=True).map([1]), "dag"),
+        (lambda: give(after=give()), "dag"),
+    ],
+)
+def test_new_feature_is_refused_if_a_queue_has_only_old_nodes(function, queue):
+    others = tuple({"workflow", "dag", "task"} - {queue})
+    with pytest.raises(UsageError, match=f"all nodes for the queue '{queue}' have this version; upgrade bob"):
+        check(function, [OLD, member(ANN, build=BUILD, queues=others)])
+    check(function, [OLD, member(ANN, build=BUILD)])
+
+
+def test_keep_going_is_refused_beside_any_old_node():
+    with pytest.raises(UsageError, match="do not know --keep-going; upgrade bob"):
+        check(lambda: give(), [OLD, member(ANN, build=BUILD)], keep_going=True)
