@@ -23,7 +23,10 @@ from meshflow.dependencies import states
 from meshflow.dependencies.paths import dependency_name
 from meshflow.protocol.dependencies import FILE
 
-_SCRIPTS = (".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl")
+_SCRIPTS = (
+    *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
+    *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
+)
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
 _WRAPPERS = ("exec", "env", "nice", "time", "timeout", "nohup", "xargs", "then", "do", "else", "if", "!", "{")
 """After one of these words, the name of a program follows."""
@@ -51,6 +54,10 @@ _PATTERN = re.compile(r"(?:[\w~/.][\w./*-]*)?\*[\w*-]*\.[A-Za-z]\w*|[\w~/.][\w./
 _PROGRAM = re.compile(r"\w[\w.+-]*")
 _PYTHON = re.compile(r"python[\d.]*|ipython|jupyter.*|papermill|.*\.py")
 _IMPORTED = re.compile(r"(?:import|from) +\.*([\w.]+)")
+_SOURCED = re.compile(r"""(?:^|[;&|{(]|\b(?:then|do|else))[ \t]*(?:\.|source)[ \t]+([^;&|\n#]+)""", re.MULTILINE)
+_PERL_USE = re.compile(r"\b(?:use|require) +([^;]{1,200});")
+_BELOW_SCRIPT = re.compile(r"""(?:[)}`]|\$[\w:]+)"?/([\w./-]+)""")
+"""A path that follows the folder of a script."""
 
 _MAX_SCRIPT_BYTES = 256 * 1024
 _MAX_SCRIPTS = 200
@@ -141,6 +148,11 @@ def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[st
     reader.add_outputs(shlex.join(arguments))
     reader.add_related()
     return reader
+
+
+def _sourced_files(text: str) -> list[str]:
+    """The paths that a shell script reads with `.` or `source`."""
+    return [name for rest in _SOURCED.findall(text) for name in _BELOW_SCRIPT.findall(rest) or _WORD.findall(rest)[:1]]
 
 
 def _absolute_words(path: str) -> list[str]:
@@ -300,8 +312,22 @@ class _CommandParser:
         if len(self.referenced.code) <= _MAX_SCRIPTS and (text := _read_text(path)):
             if "python" in text.partition("\n")[0]:
                 self.add_program(sys.executable)
-            self._folders[os.path.dirname(path)] = None
-            self.add_text(text, is_shell=not path.endswith(_SCRIPTS[2:]))
+            self._folders |= dict.fromkeys(map(os.path.dirname, (path, os.path.realpath(path))))
+            is_perl = path.endswith((".pl", ".pm")) or "perl" in text.partition("\n")[0]
+            is_shell = not path.endswith(_SCRIPTS[2:])
+            for name in self._perl_modules(text) if is_perl else _sourced_files(text) if is_shell else ():
+                for each in filter(self._is_file, self._resolve(name)):
+                    self._add_code(each)
+            self.add_text(text, is_shell=is_shell)
+
+    def _perl_modules(self, text: str) -> list[str]:
+        """The paths that the modules of a Perl script may have."""
+        uses = _PERL_USE.findall(text)
+        folders = [".", "lib", "../lib", *filter(None, self._environment.get("PERL5LIB", "").split(":"))]
+        for use in [use for use in uses if use.startswith("lib")]:
+            folders += [*_BELOW_SCRIPT.findall(use), *(double or single for double, single in _QUOTED.findall(use))]
+        names = {name.replace("::", "/"): None for use in uses for name in re.findall(r"[A-Za-z]\w*(?:::\w+)*", use)}
+        return [f"{folder}/{name}.pm" for name in names for folder in folders]
 
     def _resolve(self, word: str) -> list[str]:
         word = os.path.expanduser(word) if word[:1] == "~" else word

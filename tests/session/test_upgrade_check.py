@@ -18,6 +18,10 @@ give = task(name="give")(lambda value=1: value)
 OLD = member(BOB, build=3, name="bob")
 
 
+async def later():
+    return 1
+
+
 def check(function, members, **fields):
     submission = pack_dag("w", workflow(volume=Volume("lab", "/data/lab"))(function)())
     check_nodes(workflow_record(**fields), submission, SimpleNamespace(living=lambda: members, nodes=list))
@@ -36,6 +40,7 @@ def test_plain_workflow_goes_to_old_nodes():
         (lambda: ShellTask("step", "true").map([{}]), "task"),
         (lambda: give(give()["peak"]), "task"),
         (lambda: (give(), give()), "task"),
+        (lambda: task(later)(), "task"),
         (lambda: give.options(cpus=2)(), "task"),
         (lambda: give.options(always=True)(), "dag"),
         (lambda: give.options(skip_failed=True).map([1]), "dag"),

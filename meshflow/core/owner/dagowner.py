@@ -18,7 +18,6 @@ Invariants:
 
 import math
 from collections.abc import Sequence
-from functools import cached_property
 from typing import assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
@@ -119,6 +118,7 @@ class DagOwner:
         self._is_ending = self._is_gathering = False
         """Whether the last `flush` left something to a later one."""
         self._offset_s = 0.0
+        self._later: LaterTasks | None = None
 
     # --- taking charge ---
 
@@ -187,9 +187,10 @@ class DagOwner:
         is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
         return streaming(spec.queue) if is_streaming else spec.queue, spec.priority, self.blobs.home(task), needs
 
-    @cached_property
+    @property
     def _later_tasks(self) -> LaterTasks:
-        return LaterTasks(self._definition)
+        self._later = self._later or LaterTasks(self._definition)
+        return self._later
 
     def _needs_later_node(self, task: int) -> bool:
         return self.fold.streams(task) or self.fold.tasks.shapes[task] in self._later_tasks

@@ -1,18 +1,18 @@
 """What nodes of version 0.1.0 cannot do. This is asked only while the mesh has one."""
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshflow.core.dispatch.dispatch import STREAMING_BUILD
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagDefinition, Tasks, TaskSpec
 from meshflow.protocol.member import Member
 
-_LATER_NAMES = re.compile(
-    rb"meshflow\.(?:tasks\.(?:step_call|step_log|file_finder|function_step|output_check)|client\.load_task"
-    rb"|models\.(?:job_needs|return_task|streams)|(?:dependencies|interpreter|packing|pickling|session|sources)\.\w)"
-    rb"|\x8c\x06PartOf|\x8c\x11LabelledFileNames"
+_LATER_NAMES = (
+    *(b"meshflow.tasks." + name for name in (b"step_call", b"step_log", b"function_step", b"output_check")),
+    *(b"meshflow.models." + name for name in (b"job_needs", b"return_task", b"streams")),
+    *(b"meshflow." + name for name in (b"client.load_task", b"interpreter.", b"pickling.", b"session.", b"sources.")),
+    *(b"\x8c%c%b" % (len(name), name) for name in (b"PartOf", b"LabelledFileNames", b"_is_async")),
 )
-"""Modules and classes that they lack, as these stand in a pickle."""
+"""Modules, classes and attributes that they lack, as these stand in a pickle."""
 
 
 def is_old(member: Member) -> bool:
@@ -24,11 +24,11 @@ class LaterTasks:
     """The tasks of a dag that such a node cannot load, or would misread."""
 
     def __init__(self, definition: DagDefinition) -> None:
-        self._payloads = {digest for digest, payload in definition.payloads.items() if _LATER_NAMES.search(payload)}
+        self._payloads = {digest: any(name in data for name in _LATER_NAMES) for digest, data in definition.payloads.items()}
         self.kinds = [each for each in Tasks.of(definition.spec.tasks).kinds() if each in self]
 
     def __contains__(self, task: TaskSpec) -> bool:
-        return task.payload in self._payloads or any("*" in name for name in task.files)
+        return self._payloads.get(task.payload) or bool(task.needs_code) or any("*" in name for name in task.files)
 
 
 def queues_for_later_nodes(workflow_queue: str, dags: Iterable[DagDefinition]) -> Iterator[str]:
