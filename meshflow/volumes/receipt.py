@@ -8,6 +8,7 @@ Invariant: whatever the bytes are, `decode` returns a well-formed receipt or Non
 from collections.abc import Mapping
 from hashlib import blake2b
 from json import JSONEncoder, loads  # By name, because a task may have replaced them in their module.
+from stat import S_IXUSR
 from typing import Any, NamedTuple
 
 from meshflow.dependencies.check import ON_DISK
@@ -28,6 +29,11 @@ class File(NamedTuple):
 
     state: FileState
     mode: int | None = None
+
+    @property
+    def content(self) -> tuple[str, bool]:
+        """Its checksum, and whether it can be executed. Who may read or write it changes no result."""
+        return self.state.sha256, bool((self.mode or 0) & S_IXUSR)
 
 
 class Receipt(NamedTuple):
@@ -62,9 +68,7 @@ class Receipt(NamedTuple):
             f"{name} has changed" for name in {**now.parts, **self.parts} if now.parts.get(name) != self.parts.get(name)
         ]
         before, after = self.inputs, now.inputs
-        changed = [
-            key for key, file in after.items() if key in before and before[key].state.sha256 != file.state.sha256
-        ]
+        changed = [key for key, file in after.items() if key in before and before[key].content != file.content]
         for keys, one, many in (
             (changed, "has changed", "have changed"),
             (after.keys() - before.keys(), "is new", "are new"),

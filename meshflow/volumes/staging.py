@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import lru_cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
+from stat import S_IXUSR
 
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError
@@ -251,7 +252,8 @@ class Staging:
                 found[key] = File(FileState(ref.size, ref.sha256), getattr(ref, "mode", None))
             for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
                 state = storage.existing_state(key, earlier[key].state if key in earlier else None)
-                found[key] = File(state)
+                is_same = key in earlier and state is earlier[key].state  # A `chmod` changes the stamp.
+                found[key] = earlier[key] if is_same else File(state, (storage.mode(key) or 0) & S_IXUSR or None)
                 storage.record(Kind.INPUT, key, state.sha256)
         return found
 

@@ -65,3 +65,20 @@ def test_store_from_before_msgspec_is_fully_readable(make_mesh: MakeMesh) -> Non
 
     mesh.write("lamp", "on")
     check_retry(scan.retry())
+
+
+@pytest.mark.parametrize(("format", "commit"), [(2, "13a7ab9"), (3, "b5a78e1"), (4, "3fb4115"), (5, "7b5a9cf")])
+def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: int, commit: str) -> None:
+    """Each has two runs of a map over a map, one of which lacked the file `lamp`, and a schedule. In format 5, this is
+    a watch, and the tasks have `memory`, `skip_failed`, `always` and `after`."""
+    mesh = mesh_with(make_mesh, commit)
+    client = mesh.client()
+    failed, completed = (client.run(record.run) for record in client.runs())
+    assert (completed.result(), sorted(printed(completed))) == ([-1, 1], ["counting", "doubling", "doubling"])
+    assert "task 'less[2]' failed: FileNotFoundError" in failed.reason
+    assert bool(next(each.label for each in failed.view().tasks if each.name == "less[2]")) == (format >= 4)
+    (plan,) = client.schedules.all()
+    assert (plan.schedule.watch is not None, client.load(failed.id).keep_going) == (format == 5,) * 2
+
+    mesh.write("lamp", "on")
+    check_retry(failed.retry(same_code=True))

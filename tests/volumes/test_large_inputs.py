@@ -250,6 +250,19 @@ def test_receipt_holds_on_every_kind_of_volume(make_volume: MakeVolume, run: Run
     assert reason() == "its input raw.txt has changed"
 
 
+def test_receipt_ends_when_an_input_becomes_executable(top: Path, run: Run, store: FakeDocument) -> None:
+    step = ShellTask("copy", "cp tool out", inputs=["tool"], outputs=["out"], volume=volume_at(top))
+
+    def receipt(mode: int) -> StepReceipt:
+        (top / "tool").chmod(mode)
+        return StepReceipt(step, {}, MultiTaskData(dataset=TaskData()), store, "")  # type: ignore[arg-type]
+
+    (top / "tool").write_text("true")
+    assert receipt(0o644).save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
+    reasons = [receipt(mode).check(pytest.fail, pytest.fail).reason for mode in (0o660, 0o755)]  # type: ignore[arg-type]
+    assert reasons == ["", "its input tool has changed"]
+
+
 def test_instances_share_the_reading_of_their_command_only_for_plain_data(tmp_path: Path) -> None:
     (folder := tmp_path / "meshflow-step-a").mkdir()
     (folder / "b.sh").write_text(f"cat {tmp_path}/inner")

@@ -24,7 +24,9 @@ class LaterTasks:
     """The tasks of a dag that such a node cannot load, or would misread."""
 
     def __init__(self, definition: DagDefinition) -> None:
-        self._payloads = {digest: any(name in data for name in _LATER_NAMES) for digest, data in definition.payloads.items()}
+        self._payloads = {
+            digest: any(name in data for name in _LATER_NAMES) for digest, data in definition.payloads.items()
+        }
         self.kinds = [each for each in Tasks.of(definition.spec.tasks).kinds() if each in self]
 
     def __contains__(self, task: TaskSpec) -> bool:
