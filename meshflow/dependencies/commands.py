@@ -110,7 +110,9 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
     reader = _read_command(arguments, folder, environment)
     if shape and reader.names_only_programs():
         _programs_by_shape.clear()
-        texts = [path.removeprefix(folder) for path in reader.staged_texts()]
+        values = {f"/{value}" for value in _VALUE.findall(arguments[2])}  # `_shape` looks at these.
+        names = (path.removeprefix(folder) for path in reader.staged_texts())
+        texts = [name for name in names if name not in values or name[1:] in str(shape[1])]
         programs = CommandPaths({}, reader.referenced.code, {}, {}, {}, {}, reader.referenced.shadows)
         _programs_by_shape[shape] = programs, texts
     return reader.referenced
@@ -158,7 +160,7 @@ def _sourced_files(text: str) -> list[str]:
 def _absolute_words(path: str) -> list[str]:
     """The absolute paths in a file that may be a list of files."""
     text = _read_text(path) if path.endswith(_LISTS) else ""
-    return [word for word in _WORD.findall(text) if word[0] == "/"] if _ABSOLUTE.search(text) else []
+    return [word for word in _WORD.findall(text) if word[0] == "/"] if "/" in text and _ABSOLUTE.search(text) else []
 
 
 def _read_text(path: str) -> str:
@@ -174,7 +176,7 @@ def _read_text(path: str) -> str:
 
 @lru_cache(maxsize=64)
 def _text_of(path: str, *_identity: int) -> str:
-    with open(path, "rb") as file:
+    with open(path, "rb", buffering=0) as file:
         return "" if b"\0" in (data := file.read()) else os.fsdecode(data)
 
 

@@ -20,7 +20,7 @@ import posixpath
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
 from pathlib import PurePath
@@ -300,13 +300,12 @@ class Observer:
 
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
+        self.record_command([sys.executable, *(text for text, _ in cells)], folder, os.environ)
+
+    def record_command(self, words: Sequence[str], folder: str, environment: Mapping[str, str]) -> None:
+        """The task is about to start a program in a folder, where the observer does not see it."""
         if self._recording is not None:
-            self._handle(
-                lambda recording, _: file_events.record_command(
-                    recording, [sys.executable, *(text for text, _ in cells)], folder, os.environ
-                ),
-                (),
-            )
+            self._handle(lambda recording, _: file_events.record_command(recording, words, folder, environment), ())
 
     def _tracker(self) -> ModuleTracker:
         if self._modules is None or self._modules.active is not importer.active:

@@ -14,21 +14,23 @@ Invariants:
    exit status at once.)
 4. Remaining input is dropped when the command has ended or has closed its input, because a command need not read all
    input.
+5. A program that needs no shell is started without one, and takes its place in these rules. If this fails, the shell
+   is started after all, so its messages and its exit codes 126 and 127 tell why.
 """
 
 import contextlib
 import logging
 import math
 import os
-import selectors
+import select
 import shlex
 import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import IO, NamedTuple, Protocol
+from typing import NamedTuple, Protocol, Self
 
 from meshflow.errors import StopTask, WorkflowError
 from meshflow.system import linux
@@ -75,7 +77,18 @@ class Sink(Protocol):
         """Called at the end of the stream."""
 
 
-@contextlib.contextmanager
+class SimpleCommand(str):
+    """A text for the shell that only starts one program."""
+
+    words: Sequence[str]
+    """The program and its arguments."""
+
+
+def shell_text(command: str | Sequence[str]) -> str:
+    """The command for `/bin/sh`."""
+    return command if isinstance(command, str) else f"exec {shlex.join(command)}"
+
+
 def running(
     command: str | Sequence[str],
     *,
@@ -86,8 +99,8 @@ def running(
     env: Mapping[str, str] | None,
     identity: Identity = _SAME_IDENTITY,
     grace_s: float | None = None,
-) -> Iterator["ProcessGroup"]:
-    """Start `command`. If the block is left early, end all its processes.
+) -> "ProcessGroup":
+    """Start `command`, for a `with` block. If this is left early, all its processes are ended.
 
     Args:
         command: A text for `/bin/sh`, or a program and its arguments.
@@ -103,55 +116,44 @@ def running(
     Raises:
         OSError, ValueError: the command could not be started; the reasons are those of `subprocess.Popen`.
     """
-    if not isinstance(command, str):
-        # The shell is used nevertheless, because its exit codes show that a program is missing.
-        command = f"exec {shlex.join(command)}"
-    with contextlib.ExitStack() as resources:
-        selector = resources.enter_context(selectors.PollSelector())  # Unlike epoll, it needs no setup.
-        script = None if len(command) < _LONG_CHARS else resources.enter_context(_script(command))
-        # Every process of the group inherits the writing end, so its closing tells that the last one has gone.
-        lifeline, held = os.pipe()
-        resources.callback(os.close, lifeline)
-        try:
-            process = subprocess.Popen(
-                ["/bin/sh", "-c", command] if script is None else ["/bin/sh", f"/dev/fd/{script}"],
-                bufsize=0,
-                cwd=cwd,
-                env=env,
-                stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE,
-                stdout=None if stdout is None else subprocess.PIPE,
-                stderr=None if stderr is None else subprocess.PIPE,
-                pass_fds=(held,) if script is None else (held, script),
-                start_new_session=True,
-                user=identity.user,
-                group=identity.group,
-                extra_groups=identity.groups,
-            )
-        finally:
-            os.close(held)
-        group = ProcessGroup(process, selector, lifeline)
-        try:
-            group._watch(resources, stdin, stdout, stderr)
-            yield group
-        finally:
-            group._end(GRACE_S if grace_s is None else grace_s)
+    group = ProcessGroup(GRACE_S if grace_s is None else grace_s)
+    try:
+        group._start(command, stdin, stdout, stderr, None if cwd is None else os.fspath(cwd), env, identity)
+    except BaseException:
+        group.__exit__()
+        raise
+    return group
 
 
 class ProcessGroup:
     """A running command and its descendants; created by `running`."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", selector: selectors.BaseSelector, lifeline: int) -> None:
-        self.pid = process.pid
+    _process: "subprocess.Popen[bytes]"
+    _lifeline: int
+
+    def __init__(self, grace_s: float) -> None:
+        self.pid = 0
         """The process id of the shell, which is also the number of the process group."""
-        self._process = process
-        self._selector = selector
-        self._lifeline = lifeline
+        self._grace_s = grace_s
+        self._poll = select.poll()  # Unlike epoll, it needs no setup.
+        self._handlers: dict[int, Callable[[int], None]] = {}
+        """By descriptors. All but that of a `StopSignal` are its own."""
+        self._sinks: dict[int, Sink] = {}
+        """Those of the output pipes that are still open."""
         self._input = memoryview(b"")
-        self._open_output_count = 0
-        self._has_exited = False
-        self._is_empty = False
-        self._is_ending = False
-        self._is_over = False
+        self._report_signal: Callable[[int], int] | None = None
+        self._has_exited = self._is_empty = self._is_ending = self._is_over = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        try:
+            if self.pid and not self._is_over:
+                self._end()
+        finally:
+            while self._handlers:
+                os.close(self._handlers.popitem()[0])
 
     def wait(self, stop: StopSignal | None, limit_s: float | None = None) -> int:
         """Serve the command until it has ended, and return its exit code. A negative one is the number of the signal
@@ -166,92 +168,146 @@ class ProcessGroup:
             TimeLimitReached: the command has reached the limit.
             BaseException: any exception that a sink raises.
         """
-        if stop is not None:
-            self._selector.register(stop.fileno, selectors.EVENT_READ, partial(self._note_stop, stop))
         try:
+            if stop is not None:
+                self._watch(stop.fileno, partial(self._note_stop, stop))
             self._serve(self._is_complete, math.inf if limit_s is None else limit_s)
         finally:
-            if stop is not None and stop.fileno in self._selector.get_map():
-                self._selector.unregister(stop.fileno)
+            if stop is not None and stop.fileno in self._handlers:
+                self._forget(stop.fileno)
         if limit_s is not None and not self._is_complete():
             raise TimeLimitReached(limit_s)
         self._is_over = True
-        return self._process.wait()
+        code = self._process.wait()
+        return self._report_signal(-code) if code < 0 and self._report_signal else code
 
     def _is_complete(self) -> bool:
-        return self._has_exited and not self._open_output_count
+        return self._has_exited and not self._sinks
 
-    def _watch(
-        self, resources: contextlib.ExitStack, stdin: bytes | None, stdout: Sink | None, stderr: Sink | None
+    def _start(
+        self,
+        command: str | Sequence[str],
+        stdin: bytes | None,
+        stdout: Sink | None,
+        stderr: Sink | None,
+        cwd: str | None,
+        env: Mapping[str, str] | None,
+        identity: Identity,
     ) -> None:
-        exit_fileno = _exit_fileno(self._process)
-        resources.callback(os.close, exit_fileno)
-        self._selector.register(exit_fileno, selectors.EVENT_READ, partial(self._note_exit, exit_fileno))
-        for stream, sink in ((self._process.stdout, stdout), (self._process.stderr, stderr)):
-            if stream is not None and sink is not None:
-                resources.enter_context(stream)
-                self._selector.register(stream, selectors.EVENT_READ, partial(self._read, stream, sink))
-                self._open_output_count += 1
-        if self._process.stdin is not None and stdin is not None:
-            resources.enter_context(self._process.stdin)
-            self._input = memoryview(stdin)
-            os.set_blocking(self._process.stdin.fileno(), False)
-            write = partial(self._write, self._process.stdin)
-            self._selector.register(self._process.stdin, selectors.EVENT_WRITE, write)
+        passed: list[int] = []
+        try:
+            # Every process of the group inherits the writing end, so its closing tells that the last one has gone.
+            self._lifeline, lifeline = os.pipe()
+            passed.append(lifeline)
+            self._handlers[self._lifeline] = self._note_empty
+            start: Callable[..., subprocess.Popen[bytes]] = partial(
+                subprocess.Popen,
+                cwd=cwd,
+                stdin=subprocess.DEVNULL if stdin is None else self._input_pipe(stdin, passed),
+                stdout=None if stdout is None else self._output_pipe(stdout, passed),
+                stderr=None if stderr is None else self._output_pipe(stderr, passed),
+                start_new_session=True,
+                user=identity.user,
+                group=identity.group,
+                extra_groups=identity.groups,
+            )
+            words = getattr(command, "words", ()) if isinstance(command, str) else command
+            if words and env is not None and identity == _SAME_IDENTITY and (program := _find_program(words[0], env)):
+                try:
+                    self._process = start(words, executable=program, env=_with_folder(env, cwd), pass_fds=[lifeline])
+                except OSError:  # Invariant 5.
+                    pass
+                else:
+                    self.pid = self._process.pid
+                    self._report_signal = None if words is command else partial(_report_as_shell, stderr)
+            if not self.pid:
+                if len(text := shell_text(command)) < _LONG_CHARS:
+                    self._process = start(["/bin/sh", "-c", text], env=env, pass_fds=[lifeline])
+                else:
+                    passed.append(script := linux.memfd_create("meshflow-command"))
+                    _write_script(script, text)
+                    self._process = start(["/bin/sh", f"/dev/fd/{script}"], env=env, pass_fds=[lifeline, script])
+                self.pid = self._process.pid
+        finally:
+            for fileno in passed:
+                os.close(fileno)
+        self._watch(_exit_fileno(self._process), self._note_exit)
+
+    def _output_pipe(self, sink: Sink, passed: list[int]) -> int:
+        """The writing end of a new pipe, which is added to `passed`."""
+        reader, writer = os.pipe()
+        passed.append(writer)
+        self._watch(reader, self._read)
+        self._sinks[reader] = sink
+        return writer
+
+    def _input_pipe(self, data: bytes, passed: list[int]) -> int:
+        """The reading end of a new pipe, which is added to `passed`."""
+        reader, writer = os.pipe()
+        passed.append(reader)
+        self._watch(writer, self._write, select.POLLOUT)
+        os.set_blocking(writer, False)
+        self._input = memoryview(data)
+        return reader
+
+    def _watch(self, fileno: int, handler: Callable[[int], None], events: int = select.POLLIN) -> None:
+        self._poll.register(fileno, events)
+        self._handlers[fileno] = handler
+
+    def _forget(self, fileno: int) -> None:
+        del self._handlers[fileno]
+        self._poll.unregister(fileno)
+
+    def _close(self, fileno: int) -> None:
+        self._forget(fileno)
+        os.close(fileno)
 
     def _serve(self, is_done: Callable[[], bool], limit_s: float = math.inf) -> None:
         """Handle input, output and stop requests until `is_done` is true or the limit is reached."""
         limit_at = time.monotonic() + limit_s
         while not is_done() and (left_s := limit_at - time.monotonic()) > 0:
-            for key, _ in self._selector.select(None if left_s == math.inf else left_s):
-                key.data()
+            for fileno, _ in self._poll.poll(None if left_s == math.inf else 1000 * left_s):
+                self._handlers[fileno](fileno)
 
-    def _read(self, stream: IO[bytes], sink: Sink) -> None:
-        chunk = os.read(stream.fileno(), _CHUNK_BYTES)
-        if not chunk:
-            self._close(stream)
-            self._open_output_count -= 1
-        if self._is_ending:
-            return  # Continue to read, so that an ending process is not stuck in a full pipe, but ignore the output.
-        if chunk:
-            sink.feed(chunk)
-        else:
+    def _read(self, fileno: int) -> None:
+        # While it is ended, its output is read and ignored, so that no process is stuck in a full pipe.
+        if chunk := os.read(fileno, _CHUNK_BYTES):
+            if not self._is_ending:
+                self._sinks[fileno].feed(chunk)
+            return
+        self._close(fileno)
+        sink = self._sinks.pop(fileno)
+        if not self._is_ending:
             sink.finish()
 
-    def _write(self, stream: IO[bytes]) -> None:
+    def _write(self, fileno: int) -> None:
         try:
-            self._input = self._input[os.write(stream.fileno(), self._input[:_CHUNK_BYTES]) :]
+            self._input = self._input[os.write(fileno, self._input[:_CHUNK_BYTES]) :]
         except BrokenPipeError:
             self._input = self._input[:0]
         if not self._input:
-            self._close(stream)
+            self._close(fileno)
 
-    def _close(self, stream: IO[bytes]) -> None:
-        self._selector.unregister(stream)
-        stream.close()
-
-    def _note_exit(self, exit_fileno: int) -> None:
+    def _note_exit(self, fileno: int) -> None:
         self._has_exited = True
-        self._selector.unregister(exit_fileno)
+        self._close(fileno)
 
-    def _note_stop(self, stop: StopSignal) -> None:
-        self._selector.unregister(stop.fileno)
+    def _note_stop(self, stop: StopSignal, fileno: int) -> None:
+        self._forget(fileno)
         if stop.is_urgent():
             raise StopTask("the run was asked to stop")
 
-    def _note_empty(self) -> None:
+    def _note_empty(self, fileno: int) -> None:
         self._is_empty = True
-        self._selector.unregister(self._lifeline)
+        self._close(fileno)
 
-    def _end(self, grace_s: float) -> None:
-        if self._is_over:
-            return
+    def _end(self) -> None:
         self._is_ending = True
         self._input = self._input[:0]
-        self._selector.register(self._lifeline, selectors.EVENT_READ, self._note_empty)
+        self._watch(self._lifeline, self._note_empty)
         self._signal(signal.SIGTERM)
         try:
-            self._serve(lambda: self._has_exited and self._is_empty, grace_s)
+            self._serve(lambda: self._has_exited and self._is_empty, self._grace_s)
         finally:
             self._signal(signal.SIGKILL)
         # Not for ever: a process stuck in the kernel (a dead network disk) dies only when that answers.
@@ -267,20 +323,42 @@ class ProcessGroup:
             os.killpg(self.pid, number)
 
 
-@contextlib.contextmanager
-def _script(command: str) -> Iterator[int]:
-    """The descriptor of a file without a name, from which a shell can read the command.
+def _find_program(name: str, env: Mapping[str, str]) -> str:
+    """The path of the program that the shell would start; empty: only the shell can tell."""
+    if "/" in name:
+        return name
+    for folder in env.get("PATH", "").split(":"):
+        if not folder.startswith("/"):
+            break
+        if os.access(path := f"{folder}/{name}", os.X_OK):
+            return "" if f"BASH_FUNC_{name}%%" in env else path
+    return ""
+
+
+def _with_folder(env: Mapping[str, str], cwd: str | None) -> dict[str, str]:
+    """The variables with `PWD`, which every shell sets."""
+    return {**env, "PWD": cwd if cwd and cwd[0] == "/" and "/.." not in cwd else os.path.realpath(cwd or ".")}
+
+
+def _report_as_shell(stderr: Sink | None, number: int) -> int:
+    """Name the signal that has ended a program, and return the exit code that a shell has for it."""
+    if stderr is not None and number not in (signal.SIGINT, signal.SIGPIPE):
+        stderr.feed(f"{signal.strsignal(number)}\n".encode())
+    return 128 + number
+
+
+def _write_script(script: int, command: str) -> None:
+    """Fill a file without a name, from which a shell can read the command.
 
     Raises:
         ValueError: the command has a zero byte, which a shell would leave out.
     """
     if "\0" in command:
         raise ValueError("embedded null byte")
-    with open(linux.memfd_create("meshflow-command"), "r+b") as file:
-        os.fchmod(file.fileno(), 0o444)  # The command may run as another user.
+    with open(script, "r+b", closefd=False) as file:
+        os.fchmod(script, 0o444)  # The command may run as another user.
         file.write(os.fsencode(command))
         file.seek(0)
-        yield file.fileno()
 
 
 def _exit_fileno(process: "subprocess.Popen[bytes]") -> int:

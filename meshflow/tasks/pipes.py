@@ -17,6 +17,7 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
+from meshflow.system.process_group import SimpleCommand
 from meshflow.tasks.shell_syntax import Outline, Part, ShellSyntaxError, Span, outline
 
 _QUERY_PROGRAMS = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
@@ -66,7 +67,7 @@ line, so that the shell's messages have the right line numbers. 151 is the code 
 
 def guard_pipes(text: str) -> str:
     """The text for the shell, with pipes that fail if one of their parts does."""
-    if "|" not in text or "PIPESTATUS" in text or "+o pipefail" in text:
+    if isinstance(text, SimpleCommand) or "|" not in text or "PIPESTATUS" in text or "+o pipefail" in text:
         return text
     free = [str(number) for number in range(9, 2, -1) if not re.search(rf"\b{number}[<>]|[<>]&{number}", text)]
     if len(free) < 2:

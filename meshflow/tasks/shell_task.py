@@ -7,8 +7,9 @@ the output.
 
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
@@ -17,7 +18,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.system.host_resources import THREAD_VARIABLES
-from meshflow.system.process_group import Sink, StopSignal, running
+from meshflow.system.process_group import Sink, StopSignal, running, shell_text
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
@@ -82,7 +83,7 @@ class ShellTask(CommandStep):
     def _vars(self) -> dict[str, object]:
         """The variables of the executor, and the paths of the node's programs. The programs are searched for where the
         command runs, because nodes differ."""
-        home = os.environ.get("JAVA_HOME")
+        home = _variables_of_node(["JAVA_HOME"]).get("JAVA_HOME")
         java = os.path.join(home, "bin", "java") if home else "java"
         return {"python": sys.executable, "java": java, **super()._vars}
 
@@ -92,24 +93,31 @@ class ShellTask(CommandStep):
         names = () if self._inherit == INHERITED else self._inherit
         return [name for name in names if name not in self._env and not is_of_host(name)]
 
-    @contextmanager
-    def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
-        cwd = staged or self._cwd
+    def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:
             observer.record_variable(name)
-        env = {
-            key: os.environ[key] for key in (*THREAD_VARIABLES, *pinned_variables, *self._inherit) if key in os.environ
-        } | self._env
+        env = _variables_of_node((*THREAD_VARIABLES, *pinned_variables, *self._inherit)) | self._env
+        cwd = staged or self._cwd
+        return nullcontext(partial(self._execute, None if cwd is None else os.fspath(cwd), env, stop))
 
-        def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
-            with ExitStack() as stack:
-                try:
-                    group = stack.enter_context(running(command, stdout=stdout, stderr=stderr, cwd=cwd, env=env))
-                except (OSError, ValueError) as exc:
-                    raise WorkflowError(
-                        f"a command of task {self.name!r} could not be started: {exc}; check cwd={str(cwd)!r}, and "
-                        "that no value has a zero byte"
-                    ) from exc
-                return group.wait(stop)
+    def _execute(
+        self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink
+    ) -> int:
+        observer.record_command(["/bin/sh", "-c", shell_text(command)], cwd or ".", env or os.environ)
+        try:
+            with observer.paused():
+                group = running(command, stdout=out, stderr=err, cwd=cwd, env=env)
+        except (OSError, ValueError) as exc:
+            raise WorkflowError(
+                f"a command of task {self.name!r} could not be started: {exc}; check cwd={str(cwd)!r}, and that no "
+                "value has a zero byte"
+            ) from exc
+        with group:
+            return group.wait(stop)
 
-        yield execute
+
+def _variables_of_node(names: Sequence[str]) -> dict[str, str]:
+    """Those of these variables that are set. `os.environ` would be observed, and needs six calls for each."""
+    encoded: dict[bytes, bytes] = os.environ._data  # type: ignore[attr-defined]
+    codec = sys.getfilesystemencoding(), "surrogateescape"
+    return {name: value.decode(*codec) for name in names if (value := encoded.get(name.encode(*codec))) is not None}

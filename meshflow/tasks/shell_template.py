@@ -11,9 +11,11 @@ refused, because they cannot be quoted correctly there.
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
+from meshflow.system.process_group import SimpleCommand
 
 _DOLLAR = re.compile(r"\$(?:(?P<escaped>\$)|(?P<named>[A-Za-z_]\w*)|\{(?P<braced>[A-Za-z_]\w*)\})", re.ASCII)
 _WORD_SEPARATORS = " \t\n;&|("
@@ -21,6 +23,14 @@ _WORD_SEPARATORS = " \t\n;&|("
 _MANY_VALUES = 100
 _PLAIN = re.compile(r"[\w./+-]+", re.ASCII)
 """Such elements of a longer list are written into the text, because dash needs quadratic time for many variables."""
+
+_SIMPLE = re.compile(r" *([\w./][\w./+-]*)(?: (?:[\w./+,:=@% -]|\$[A-Za-z_]|\$\{\w+\})*)?", re.ASCII)
+"""A program with arguments in which only blanks and placeholders have a meaning."""
+_BUILTINS = re.compile(
+    r"\.|alias|bg|cd|command|echo|enable|eval|exec|exit|false|fc|fg|getopts|hash|help|jobs|kill|let|local|printf|pwd|"
+    r"read|set|source|test|times?|true|type|ulimit|umask|unalias|wait"
+)
+"""The shell would not start a program with such a name, although there may be one."""
 
 
 class Place(NamedTuple):
@@ -76,7 +86,12 @@ class ShellTemplate:
                     return expansion(_join(value))
 
         command = "".join(expand_placeholder(part) if isinstance(part, Place) else part for part in self._parts)
-        return "".join(assignments) + command
+        text = "".join(assignments) + command
+        if (template := _as_arguments(self.text)) is None or template.joins_list(values):
+            return text
+        simple = SimpleCommand(text)
+        simple.words = template.render(values)
+        return simple
 
 
 class ArgumentsTemplate:
@@ -104,6 +119,18 @@ class ArgumentsTemplate:
             else:
                 words.append("".join(map(_join, filled)))
         return tuple(words)
+
+    def joins_list(self, values: Mapping[str, Any]) -> bool:
+        """Whether a list is only a part of a word. The shell would make several arguments of it."""
+        inner = [part.name for parts in self._words if len(parts) > 1 for part in parts if isinstance(part, Place)]
+        return any(isinstance(values[name], list | tuple) for name in inner)
+
+
+@lru_cache(maxsize=256)
+def _as_arguments(text: str) -> ArgumentsTemplate | None:
+    """The same command without a shell; None: it needs one."""
+    found = _SIMPLE.fullmatch(text)
+    return ArgumentsTemplate(text.split()) if found and not _BUILTINS.fullmatch(found[1]) else None
 
 
 def _join(value: object) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -284,14 +285,6 @@ def test_a_command_that_ran_leaves_nothing_open(owner: FakeRun) -> None:
 def test_wait_does_not_poll() -> None:
     """Nothing is polled: the number of wake-ups does not depend on how long the command takes."""
     with start("sleep 0.2") as group:
-        wake_ups = 0
-        select = group._selector.select
-
-        def count(timeout: float | None = None) -> Any:
-            nonlocal wake_ups
-            wake_ups += 1
-            return select(timeout)
-
-        group._selector.select = count  # type: ignore[method-assign]
+        poll = group._poll = Mock(wraps=group._poll)
         group.wait(None)
-    assert wake_ups == 1
+    assert poll.poll.call_count == 1

@@ -54,6 +54,40 @@ def test_a_failure_survives_a_pickle() -> None:
     )
 
 
+def program(path: Path, text: str) -> Path:
+    path.write_text(text)
+    path.chmod(0o755)
+    return path
+
+
+def test_a_simple_command_starts_without_a_shell_and_gets_the_same(
+    run: Run, data: MultiTaskData, tmp_path: Path
+) -> None:
+    program(tmp_path / "show", '#!/bin/sh\necho $PPID; tr "\\0" "\\n" < /proc/$$/environ | sort; printf "<%s>" "$@"')
+    data["words"], data["none"] = AWKWARD, []
+    options: dict[str, Any] = {"env": {"PATH": f"{tmp_path}:/usr/bin:/bin"}, "cwd": tmp_path.resolve()}
+    for text, is_direct in (("show  -x=$value ${value}b $none $words", True), ("show a$words", False)):
+        parent, _, shown = said(run, text, **options).partition("\n")
+        lines = said(run, f"{text}; :", **options).split("\n")[1:]
+        assert shown.split("\n") == [each for each in lines if each in shown or not each.startswith(("_=", "SHLVL"))]
+        assert parent == str(os.getpid()) or not is_direct
+
+
+def test_a_simple_command_that_cannot_start_or_is_killed_ends_as_in_the_shell(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "plain").touch()
+    program(tmp_path / "bare", "echo no first line >&2; exit 4")
+    program(tmp_path / "dying", "#!/bin/sh\nkill -9 $$")
+    for name, code, message in (
+        ("absent", 127, "absent"),
+        ("plain", 126, "Permission denied"),
+        ("bare", 4, "no first line"),
+        ("dying", 137, "Killed"),
+    ):
+        with pytest.raises(StepFailed, match=message) as failure:
+            run(ShellTask("task", f"./{name} $value", cwd=tmp_path))
+        assert failure.value.code == code
+
+
 def test_an_unknown_command_and_a_signal_have_the_codes_of_the_shell(run: Run) -> None:
     for command, code in {"no-such-program": 127, "kill -9 $$$$": -9}.items():
         with pytest.raises(StepFailed) as failure:
