@@ -82,6 +82,14 @@ def covering(key: str) -> list[str]:
     return found
 
 
+def trees_of(key: str) -> list[str]:
+    """The folders above a file, or down to a tree, from the outside in; without `ALL`."""
+    found, at = [], 0
+    while key != ALL and (at := key.find("/", at) + 1):
+        found.append(key[:at])
+    return found
+
+
 def format_keys(keys: Collection[str], most: int = _MAX_LISTED) -> str:
     """Keys for a message: the first ones, and the number of the others."""
     more = f" and {len(keys) - most} more" if len(keys) > most else ""

@@ -25,13 +25,13 @@ from meshflow.volumes import file_cache, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, covering, covers, is_tree, spelling_hint
+from meshflow.volumes.keys import ALL, covering, covers, is_tree, spelling_hint, trees_of
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
-from meshflow.volumes.working_folder import retain_on_failure, working_folder
+from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_failure
 
 _log = logging.getLogger(__name__)
 
@@ -46,6 +46,8 @@ _hinted_tasks: set[str] = set()
 
 class Staging:
     """The files of one attempt at a step."""
+
+    _working_folder: WorkingFolder
 
     def __init__(
         self,
@@ -75,8 +77,6 @@ class Staging:
         """Files that may stay on this node after the step, with their checksums and stamps."""
         self._inputs: dict[str, _Stamp] = {}
         """The inputs, with their stamps."""
-        self._folders = {ALL}
-        """Those that it has made in the working folder."""
         self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
         self.sizes: dict[str, int] = {}
@@ -101,12 +101,12 @@ class Staging:
             if outputs:  # An error now is better than one after hours of work.
                 self._own_storage("its outputs").check_writable()
             area = self._own_storage("its outputs").work_area() if outputs else None
-            with (
-                working_folder(area, is_frequent=True) as folder,
-                retain_on_failure(self._task, folder, self._is_input),
-            ):
+            trees = frozenset([tree for each in (*inputs, *outputs) for tree in trees_of(str(each))])
+            self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
+            folder = Path(top := self._working_folder.path)
+            with self._working_folder, retain_on_failure(self._task, folder, self._is_input):
                 try:
-                    self._prepare(inputs, outputs, top := str(folder))
+                    self._prepare(inputs, outputs, top)
                     try:
                         with observer.resumed():
                             yield folder
@@ -124,7 +124,7 @@ class Staging:
             self._stage_input(each, declared, folder)
         self._hint_at_links()
         for key in outputs:
-            self._make_folders(folder, key)
+            self._make_folders(key)
 
     def _finish(self, outputs: Sequence[str], report: str | None, folder: str) -> None:
         if problem := self._changed_link():
@@ -370,7 +370,7 @@ class Staging:
     def _input_path(self, folder: str, key: str) -> str:
         path = f"{folder}/{key}"
         try:
-            self._make_folders(folder, key)
+            self._make_folders(key)
         except FileExistsError:
             raise UsageError(
                 f"task {self._task!r} cannot have the input {key!r}, for another input is a file with the name of one "
@@ -381,12 +381,9 @@ class Staging:
         self._inputs[path] = None
         return path
 
-    def _make_folders(self, folder: str, key: str) -> None:
-        """Those above a file, or up to a tree."""
-        for tree in reversed(covering(key)):
-            if is_tree(tree) and tree not in self._folders:
-                os.mkdir(f"{folder}/{tree[:-1]}")
-                self._folders.add(tree)
+    def _make_folders(self, key: str) -> None:
+        for tree in trees_of(key):
+            self._working_folder.make(tree)
 
     def _own_storage(self, purpose: str) -> Storage:
         if self._volume is None:

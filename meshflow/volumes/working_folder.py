@@ -2,18 +2,24 @@
 
 A process that is killed cannot put its folder among the `failed_folders`, so the next step on this host does. A lock
 shows whether a folder is still in use; the kernel releases it when the process ends.
+
+Making and removing folders costs more than a short command. So the next instance of a step gets the emptied folder of
+the one before it, under a new name, if it is as it was made and no program of that instance still runs.
 """
 
 import fcntl
 import os
+import stat
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import gettempdir
+from typing import NamedTuple, Self
 
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.volumes import failed_folders
 from meshflow.volumes.keys import format_keys
@@ -25,63 +31,181 @@ _MIN_AGE_S = 60.0
 
 _MAX_LINKS = 40
 
+_FOLDER_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY
+
 _next_search_at: dict[str, float] = {}
 
 
-@contextmanager
-def working_folder(area: Path | None = None, *, is_frequent: bool = False) -> Iterator[Path]:
-    """A new folder in `area` (None: `TMPDIR`), which is removed afterwards unless it was renamed. `is_frequent`: old
-    folders are not looked for if this process has just done so."""
-    place = os.fspath(area or gettempdir())
-    if not is_frequent or time.monotonic() >= _next_search_at.get(place, 0.0):
-        _next_search_at[place] = time.monotonic() + _MIN_AGE_S
-        for orphan in Path(place).glob(f"{_PREFIX}*"):
-            with suppress(OSError):
-                _retain_if_orphaned(orphan)
-        failed_folders.remove_old(Path(place))
-    folder = f"{place}/{_PREFIX}{os.urandom(6).hex()}"
-    os.mkdir(folder, 0o700)
-    lock = os.open(folder, os.O_RDONLY)
-    try:
-        with suppress(OSError):  # Not every filesystem has locks. Without them, nothing is removed.
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield Path(folder)
-    finally:
+class Layout(NamedTuple):
+    """What the instances of a step have in common if they can work in one folder, one after the other."""
+
+    step: str
+    trees: frozenset[str]
+    """The folders above their files."""
+
+
+class WorkingFolder:
+    """A folder with nothing but the empty folders of its layout, for a `with` block. Afterwards it is gone, unless it
+    was renamed."""
+
+    def __init__(self, area: Path | None = None, layout: Layout | None = None) -> None:
+        """It is in `area` (None: `TMPDIR`). Only one with a `layout` may serve again."""
+        self._place, self._layout = os.fspath(area or gettempdir()), layout
+        self.path = f"{self._place}/{_PREFIX}{os.urandom(6).hex()}"
+        self._made: dict[str, object] = {}
+        """The identities of the folders that were made for the step, by their trees; the top is the empty text."""
+        self._lock = -1
+
+    def __enter__(self) -> Self:
+        if self._layout is None or time.monotonic() >= _next_search_at.get(self._place, 0.0):
+            _retain_orphans(self._place)
+        if not self._take_over(spare.take()):
+            self.make("", 0o700)
+            self._lock = _open_locked(self.path)
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        try:
+            if failure is None and self._layout is not None and spare.is_enabled and self._reset():
+                spare.offer(self)
+            else:
+                self.remove()
+        finally:
+            os.close(self._lock)
+
+    def make(self, tree: str, mode: int = 0o777) -> None:
+        """Make a folder in it, whose name ends in a slash, unless this was done before."""
+        if tree not in self._made:
+            os.mkdir(path := f"{self.path}/{tree}", mode)
+            is_kept = self._layout is not None and (not tree or tree in self._layout.trees)
+            self._made[tree] = _identity(status(path)) if is_kept else None
+
+    def remove(self) -> None:
+        """Remove it with all its content, unless it was renamed."""
         with suppress(OSError, RecursionError), observer.paused():
-            _remove(folder, lock)
-        os.close(lock)
+            _remove_folder(self.path, None, {}, "")
+
+    def _take_over(self, other: "WorkingFolder | None") -> bool:
+        if other is None:
+            return False
+        if (other._place, other._layout) == (self._place, self._layout):
+            with suppress(OSError):  # Without its lock, it may have been taken for abandoned.
+                self._lock = _open_locked(other.path)
+                try:
+                    os.rename(other.path, self.path)
+                except OSError:
+                    os.close(self._lock)
+                    raise
+                self._made = other._made
+                return True
+        other.remove()
+        return False
+
+    def _reset(self) -> bool:
+        """Remove all but the folders of its layout. False: it is not as it was made."""
+        self._made = {tree: identity for tree, identity in self._made.items() if identity}
+        with suppress(OSError, RecursionError), observer.paused():
+            is_in_place = _identity(status(self.path, follow_symlinks=False)) == self._made[""]
+            return is_in_place and _empty(self._lock, self._made) == len(self._made)
+        return False
 
 
-def _remove(name: str, folder: int, parent: int | None = None) -> None:
-    """Remove a folder, which is open as `folder`. No link is followed."""
-    if parent is None and not os.access(name, os.F_OK):  # It was renamed.
-        return
+class Spare:
+    """The emptied folder of the last step of a task process."""
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        """Whether `settle` is called after each task that leaves a `folder`."""
+        self.folder: WorkingFolder | None = None
+        self._is_free = False
+
+    def offer(self, folder: WorkingFolder) -> None:
+        """A step has emptied its folder. Programs that it has started may still be in there."""
+        self.settle(keep=False)
+        self.folder = folder
+
+    def settle(self, *, keep: bool) -> None:
+        """`keep`: nothing of the last task runs any more, and the next one is about to start."""
+        self._is_free = keep and not self._is_free  # One that this task has not taken is not needed.
+        if self.folder is not None and not self._is_free:
+            folder, self.folder = self.folder, None
+            folder.remove()
+
+    def take(self) -> WorkingFolder | None:
+        """The folder, if it is free."""
+        if not self._is_free:
+            return None
+        folder, self.folder, self._is_free = self.folder, None, False
+        return folder
+
+
+spare = Spare()
+
+
+@contextmanager
+def working_folder() -> Iterator[Path]:
+    """A new `WorkingFolder` in `TMPDIR`."""
+    with WorkingFolder() as folder:
+        yield Path(folder.path)
+
+
+def _open_locked(path: str) -> int:
+    """Raises:
+    BlockingIOError: another process has the lock.
+    """
+    folder = os.open(path, _FOLDER_FLAGS)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(folder)
+        raise
+    except OSError:  # Not every filesystem has locks. Without them, nothing is taken for abandoned.
+        pass
+    return folder
+
+
+def _identity(found: os.stat_result) -> object:
+    return found.st_ino, found.st_mode, found.st_uid, found.st_gid
+
+
+def _empty(folder: int, kept: Mapping[str, object], tree: str = "") -> int:
+    """Remove what is in an open folder, except the folders in `kept` that still have their identities. No link is
+    followed. Returns the number of folders that remain, with itself.
+
+    Raises:
+        OSError: something else remains.
+    """
     with os.scandir(folder) as entries:
         found = [(each.name, each.is_dir(follow_symlinks=False)) for each in entries]
-    for own, is_folder in found:
+    count, problem = 1, None
+    for name, is_folder in found:
         try:
-            _remove_entry(own, folder, is_folder=is_folder)
-        except PermissionError:  # The step has made a folder read-only.
-            with suppress(OSError):
-                os.fchmod(folder, 0o700)
-                if is_folder:
-                    os.chmod(own, 0o700, dir_fd=folder)
-                _remove_entry(own, folder, is_folder=is_folder)
-    os.rmdir(name, dir_fd=parent)
+            if is_folder:
+                count += _remove_folder(name, folder, kept, f"{tree}{name}/")
+            else:
+                os.unlink(name, dir_fd=folder)
+        except PermissionError as exc:  # It belongs to another user.
+            problem = exc
+    if problem is not None:
+        raise problem
+    return count
 
 
-def _remove_entry(name: str, parent: int, *, is_folder: bool) -> None:
-    if not is_folder:
-        os.unlink(name, dir_fd=parent)
-        return
-    with suppress(OSError):  # The folders of outputs are empty by now.
-        os.rmdir(name, dir_fd=parent)
-        return
-    folder = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY, dir_fd=parent)
+def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tree: str) -> int:
+    """As `_empty`, with the folder itself."""
+    found = status(name, dir_fd=parent, follow_symlinks=False)
+    if stat.S_ISDIR(found.st_mode) and found.st_mode & 0o700 != 0o700:  # The step has made it read-only.
+        os.chmod(name, 0o700, dir_fd=parent)
+    is_kept = kept.get(tree) == _identity(found)
+    folder = os.open(name, _FOLDER_FLAGS, dir_fd=parent)
     try:
-        _remove(name, folder, parent)
+        count = _empty(folder, kept if is_kept else {}, tree)
     finally:
         os.close(folder)
+    if is_kept:
+        return count
+    os.rmdir(name, dir_fd=parent)
+    return 0
 
 
 @contextmanager
@@ -132,11 +256,19 @@ def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -
     )
 
 
+def _retain_orphans(place: str) -> None:
+    _next_search_at[place] = time.monotonic() + _MIN_AGE_S
+    for orphan in Path(place).glob(f"{_PREFIX}*"):
+        with suppress(OSError):
+            _retain_if_orphaned(orphan)
+    failed_folders.remove_old(Path(place))
+
+
 def _retain_if_orphaned(folder: Path) -> None:
     found = folder.lstat()
     if found.st_uid != os.getuid() or time.time() - found.st_mtime < _MIN_AGE_S:
         return
-    lock = os.open(folder, os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY)
+    lock = os.open(folder, _FOLDER_FLAGS)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         failed_folders.retain(folder)

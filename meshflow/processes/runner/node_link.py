@@ -121,6 +121,10 @@ class NodeLink:
             self.begin(frame.number)
             yield frame, _memory_files(frame, packet[2]) if packet[2] else {}
 
+    def has_task(self) -> bool:
+        """Whether another task waits for this process."""
+        return bool(select.select([self._jobs], [], [], 0)[0])
+
     def complete(self, value: bytes, started_at: float, ended_at: float) -> None:
         """Note that the running task of a pack completed; the next one begins with `begin`, or `flush_results`
         follows."""

@@ -80,6 +80,7 @@ from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
+from meshflow.volumes.working_folder import spare
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.receipt_entry import ReceiptEntry
@@ -123,7 +124,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
     """Run tasks until the node closes the connection, with the `runner` of the fork server. If there is time, run its
     `warm_up_packet` first, and copy the `pages` that tasks will need."""
     global is_task_process, node_link
-    is_task_process = True
+    is_task_process = spare.is_enabled = True
     endpoints = setup.endpoints
     try:
         termination.install()
@@ -147,6 +148,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
         if runner.serve() and pages is not None:
             pages.record()
         runner.drop_code()
+        spare.settle(keep=False)
         exit.exit_quickly(module_count)
     except Terminated:
         termination.exit_terminated()
@@ -361,6 +363,8 @@ class TaskRunner:
             if importer.active is not None:
                 importer.active.code = ()
             is_last = not self._open_files.release() or is_last
+        if spare.folder is not None:
+            spare.settle(keep=not is_last and self._link.has_task())
         return outcome, started_at, ended_at, is_last
 
     def _failure(self, exc: BaseException) -> Outcome:
