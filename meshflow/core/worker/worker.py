@@ -61,7 +61,7 @@ _MAX_ENDED = 4096
 """The maximum number of attempts that are remembered. These are the attempts of some seconds at the highest rate that a
 node reaches."""
 
-_FILES_SHARE = 0.25
+_FILES_SHARE = 0.1
 """A short step with files counts with this share of its duration. Even these take milliseconds, and a process must
 hold several, so that its node need not wake up for each."""
 

@@ -57,6 +57,9 @@ _GATHER_MOST_S = 0.048
 _GATHER_BYTES = 1024
 """If a process has sent less than this, in bytes, the pause before the next read is doubled."""
 
+_GATHER_MANY = 6
+"""It is also doubled if the process has more jobs left, and these are more than a third of those that it had."""
+
 _GATHER_COUNT = 2
 """Messages wait only if there are at least this number of jobs behind the head. With fewer, the process may run out of
 work."""
@@ -388,9 +391,9 @@ class TaskProcess:
 
     def _receive(self) -> bool:
         """Read the available messages. Returns whether the next ones may wait."""
-        head = self.head
-        read_bytes = self._read_once()
-        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if read_bytes < _GATHER_BYTES else _GATHER_S
+        head, count = self.head, len(self.assignments)
+        is_little = self._read_once() < _GATHER_BYTES or len(self.assignments) > max(_GATHER_MANY, count // 3)
+        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if is_little else _GATHER_S
         is_next = self.head is not head  # Otherwise its task may have sent a request, and may send more.
         may_wait = self._gather_timer is None and self._is_connected and not self._is_peer_closed
         return is_next and may_wait and len(self.assignments) > _GATHER_COUNT
