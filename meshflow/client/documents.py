@@ -227,6 +227,7 @@ def node_document(node: "NodeReport") -> Document:
         pid=member.pid,
         queues=list(member.queues),
         slots=member.slots,
+        busy_slots=None if status is None else node.busy_slots,
         resources={name: {"used": used, "total": total} for name, (used, total) in node.resources.items()},
         time_left_s=node.time_left_s,
         store=member.store,

@@ -24,6 +24,7 @@ from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
 
+_WHOLE_HINT = "pass it whole to a task that does this"
 _BRANCH_HINT = "pass it to a task that does this and chooses its successors by Action.of(value, limit=[...])"
 
 
@@ -82,6 +83,10 @@ class Cell:
     element."""
 
     column: int
+
+
+class NoValueYet(UsageError, TypeError):
+    """A handle is used as a number or a collection. Python and libraries try this, and expect a TypeError."""
 
 
 class Handle(Generic[T_co]):
@@ -148,11 +153,21 @@ class Handle(Generic[T_co]):
         def _calculate(self, other: object) -> NoReturn:
             self._refuse("calculated with")
 
+        def _convert(self, *others: object) -> NoReturn:
+            raise NoValueYet(self._refusal("used as a number"))
+
+        def __len__(self) -> NoReturn:
+            raise NoValueYet(
+                self._refusal("counted", f"for a task for each element, write OTHER.map({self._name}(...))")
+            )
+
         def _order(self, other: object) -> NoReturn:
             self._refuse("shifted", f"for an order without data, write OTHER(after={self._name}(...))")
 
         __lt__ = __le__ = __gt__ = __ge__ = _compare
         __add__ = __sub__ = __mul__ = __truediv__ = __radd__ = __rsub__ = __rmul__ = __rtruediv__ = _calculate
+        __floordiv__ = __mod__ = __pow__ = __rfloordiv__ = __rmod__ = __rpow__ = _convert
+        __neg__ = __abs__ = __round__ = __int__ = __float__ = __index__ = _convert
         __rshift__ = __rrshift__ = __lshift__ = __rlshift__ = _order
 
     def __reduce__(self) -> NoReturn:
@@ -161,8 +176,11 @@ class Handle(Generic[T_co]):
             "pass it as an argument itself, or in a list, a tuple or the values of a dictionary"
         )
 
-    def _refuse(self, what: str, instead: str = "pass it whole to a task that does this") -> NoReturn:
-        raise UsageError(
+    def _refuse(self, what: str, instead: str = _WHOLE_HINT) -> NoReturn:
+        raise UsageError(self._refusal(what, instead))
+
+    def _refusal(self, what: str, instead: str = _WHOLE_HINT) -> str:
+        return (
             f"what task {self._name!r} returns cannot be {what} while the workflow is built, as the task has not run; "
             f"{instead}"
         )

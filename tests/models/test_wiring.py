@@ -65,6 +65,9 @@ def test_handle_from_another_dag_is_rejected() -> None:
         (lambda handle: handle[handle], "indexed with another result .*pass both to a task"),
         (lambda handle: handle.size, r"asked for its 'size' .*pass it whole to a task"),
         (lambda handle: 1 + handle * 2, "calculated with .*pass it whole to a task"),
+        (range, "used as a number .*pass it whole to a task"),
+        (lambda handle: -handle, "used as a number"),
+        (len, r"counted .*OTHER\.map\(load\(\.\.\.\)\)"),
         (lambda handle: f"{handle}", "put into a text .*pass it whole to a task"),
     ],
 )

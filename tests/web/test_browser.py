@@ -300,6 +300,18 @@ def test_new_run_does_not_shift_focused_list(page: Page, mesh: RealMesh, scanned
     run.cancel()
 
 
+def test_node_shows_the_slots_and_the_memory_that_a_task_takes(page: Page, mesh: RealMesh) -> None:
+    script = mesh.write("large.py", GATED.replace("@task\ndef hold", '@task(cpus=2, memory="50 MB")\ndef hold'))
+    run = mesh.submit(script, {"gate": "large"})
+    page.goto("#/runs")
+    expect(page.locator("main")).to_contain_text("2 of 2 slots busy")
+    follow(page, "Nodes")
+    expect(page.locator(".slot")).to_have_text(["hold", "in use"])
+    expect(page.locator("dl")).to_contain_text(re.compile(r"Memory50.0 MiB of [\d.]+ .iB set aside"))
+    run.cancel()
+    finish(run)
+
+
 def test_a_schedule_is_paused_and_resumed(page: Page, mesh: RealMesh) -> None:
     mesh.client().schedules.add("0 6 29 2 *", mesh.work / "scan.py")
     page.goto("#/schedules")

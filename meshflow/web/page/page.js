@@ -127,7 +127,8 @@ function when(text) {
 }
 const lasted = (start, end) => start ? took(((end ? new Date(end) : now()) - new Date(start)) / 1000) : "";
 const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
-const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
+const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
+const drawResource = ([name, { used, total }]) => name === "memory" ? ["Memory", `${used ? size(used) : 0} of ${size(total)} set aside`] : [name === "gpus" ? "GPUs" : name, `${used} of ${total} in use`];
 const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
 const stateOf = run => state(run.now?.state || run.state);
@@ -223,7 +224,7 @@ const places = {
     }
     const [mesh, runs] = await Promise.all([ask("mesh"), ask(`runs?${asked}`)]);
     const up = mesh.nodes.items.filter(node => ["alive", "draining", "suspect"].includes(node.state));
-    const busy = up.reduce((sum, node) => sum + (node.running || []).length, 0), slots = up.reduce((sum, node) => sum + node.slots, 0);
+    const busy = up.reduce((sum, node) => sum + (node.busy_slots || 0), 0), slots = up.reduce((sum, node) => sum + node.slots, 0);
     const isRead = newest && shownHash === currentHash() && (scrollY > 0 || main.querySelector("tbody:hover, tbody:focus-within"));
     const items = runs.items.filter(run => !isRead || run.created_at <= newest), fresh = runs.items.length - items.length;
     newest = items[0]?.created_at;
@@ -273,11 +274,11 @@ const places = {
         h("div", { class: "bar" }, h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
         h("div", { class: "slots" }, [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
           const busy = node.running[slot];
-          if (!busy) return h("span", { class: "slot" }, "free");
+          if (!busy) return slot < node.busy_slots ? h("span", { class: "slot busy", title: "A task has several cpus" }, "in use") : h("span", { class: "slot" }, "free");
           const [, id, dag] = busy.run.match(/^([^/]*)\/?(.*)$/s), name = busy.is_call ? `calls of ${busy.task}` : titled(busy.task, busy.label);
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
-        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
+        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
       h("h2", {}, "Queues"),
       h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
         td("", queue.nodes.join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
