@@ -35,7 +35,7 @@ from meshflow.pickling import random_streams
 from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, get_dependency
-from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.graph import FILES_SLOT, DagDefinition
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import RunRecord, State, Value
@@ -46,6 +46,7 @@ from meshflow.store.memory import MemoryStore
 from meshflow.tasks import adoption
 from meshflow.tasks.file_finder import FileFinder
 from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.output_check import OutputCheck
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
 from meshflow.views.plan import PlannedTask, Prospect, RunPlan, step_names
@@ -120,6 +121,9 @@ class _DagPlanner:
         self._parents: dict[int, list[int]] = {}
         for edge in definition.spec.edges:
             self._parents.setdefault(edge.child, []).append(edge.parent)
+        edges = definition.spec.edges
+        self._checks = {each.child for each in edges} - {each.child for each in edges if each.slot != FILES_SLOT}
+        """The tasks that get nothing but files, to compare their names."""
         self._before_files = self._ancestors([at for at, each in enumerate(definition.spec.tasks) if each.has_files])
 
     def _ancestors(self, tasks: list[int]) -> set[int]:
@@ -175,7 +179,7 @@ class _DagPlanner:
     def _visit(self, task: int) -> Finished | None:
         """The end of a task that is ready. None: its result is not known."""
         shape = self._fold.tasks.shapes[task]
-        is_needed = self._fold.mapped_of(task) in self._before_files or shape.splits is not None
+        is_needed = self._fold.mapped_of(task) in self._before_files or shape.splits is not None or task in self._checks
         if not is_needed and not self._fold.consumers(task):  # There may be a million of these.
             self._findings[task] = self._without_receipt(task)
             return None
@@ -204,11 +208,11 @@ class _DagPlanner:
             if (made := self._result_of_step(number, task, data, bundle.receipt_parts(defined_as))) is None:
                 return None
             result, limit = task.result_with(data, made.values, made.outputs), made.limit
-        elif isinstance(task, FileFinder) or self._is_called(number):
+        elif isinstance(task, FileFinder | OutputCheck) or self._is_called(number):
             context = TaskContext(job.name, f"{self._dag}:1", job.workflow, _RUN, "")
             action, _ = task._run_with_callbacks(data, self._document, TaskSignal(_NoRun(), self._dag), context)
             result, limit = action.data, None if action.limit is None else tuple(action.limit_names or ())
-            if not isinstance(task, FileFinder):
+            if not isinstance(task, FileFinder | OutputCheck):
                 self._findings[number] = Prospect.RUN, "it has no files; it was called here for the steps after it"
         else:
             self._findings[number] = self._without_receipt(number)

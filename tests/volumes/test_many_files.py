@@ -14,6 +14,7 @@ import pytest
 import meshflow
 from meshflow import task, workflow
 from meshflow.client.client import Client
+from meshflow.client.planner import Prospect, dry_run
 from meshflow.config.config import EXAMPLES
 from meshflow.errors import MeshflowError
 from meshflow.models import Action, StopTask
@@ -416,6 +417,18 @@ def test_maps_that_write_one_file_fail_the_run_although_no_step_reads_it(submit:
 
     assert "have both written 'fits/a'" in submit(flow, State.FAILED, other="a").reason
     assert submit(flow, other="b").result() == "the result"
+
+
+def test_dry_run_does_not_count_the_check_of_outputs(client: Client, lab: Path) -> None:
+    fit = ShellTask("fit", "touch $out", outputs={"out": "fits/$sample"})
+
+    @workflow(volume=Volume("lab", str(lab)), cache=True)
+    def twice() -> None:
+        for name in ("raw/$sample.csv", "raw/a.$sample"):
+            fit.map(find_files(name))
+
+    assert "check_outputs" in executed(ended(client.submit(twice)))
+    assert {each.prospect for each in dry_run(twice).tasks} == {Prospect.KEPT}
 
 
 def test_a_path_from_a_row_is_no_option(submit: Submit, lab: Path) -> None:
