@@ -5,12 +5,16 @@ import os
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
+from types import ModuleType
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
 from meshflow.pickling import pickler
+from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import imports_of
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
@@ -37,6 +41,9 @@ settings.load_profile("patient")
 vars(sys.modules["__main__"]).setdefault("__file__", str(Path(pytest.__file__).with_name("__main__.py")))
 
 
+_SUITE = Path(__file__).resolve().parent
+
+
 def _is_of_suite(name: str) -> bool:
     return name.partition(".")[0] in ("tests", "benchmarks", "examples")
 
@@ -54,7 +61,17 @@ def _own_modules_only(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in others:
             patch.delitem(sys.modules, name)
+        for module in ("program", "script"):
+            patch.setattr(f"meshflow.sources.{module}.take_snapshot", _take_snapshot)
         yield
+
+
+def _take_snapshot(script: Path | None, folders: list[str], loaded: list[ModuleType], **options: Any) -> Snapshot:
+    """A workflow of a test takes only those files of this suite along that it imports, as its calls do. So does its
+    retry, which loads the file of the test as a script."""
+    if script.is_relative_to(_SUITE) if script else any(_is_of_suite(module.__name__) for module in loaded):
+        options["only_imported"] = True
+    return take_snapshot(script, folders, loaded, **options)
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ HANG_S = 3 * PATIENCE_S
 """A test that takes longer fails, and shows where each thread is. Otherwise it would keep the whole suite waiting."""
 
 IS_LONG = bool(os.environ.get("MESHFLOW_LONG"))
+IS_STRESS = IS_LONG or bool(os.environ.get("MESHFLOW_STRESS"))
 
 
 def promised(seconds: float) -> float:

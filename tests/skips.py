@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.patience import IS_LONG
+from tests.patience import IS_LONG, IS_STRESS
 
 REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
@@ -63,7 +63,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=needs("root"))
 LONG = pytest.mark.skipif(not IS_LONG, reason=needs("MESHFLOW_LONG"))
 """Marks further seeds, larger sizes, and tests that take minutes."""
 
-STRESS = pytest.mark.skipif(not (IS_LONG or os.environ.get("MESHFLOW_STRESS")), reason=needs("MESHFLOW_STRESS"))
+STRESS = pytest.mark.skipif(not IS_STRESS, reason=needs("MESHFLOW_STRESS"))
 """Marks tests that put a whole mesh under faults or load for many seconds. CI runs them."""
 
 

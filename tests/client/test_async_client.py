@@ -27,6 +27,7 @@ from meshflow.system import linux
 from meshflow.views.notebook import DisplayContent
 from meshflow.views.references import WaitTimeout
 from tests.patience import PATIENCE_S, promised
+from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -37,7 +38,7 @@ EXAMPLES = Path(meshflow.__file__).parent / "examples"
 
 @pytest.fixture(scope="module")
 def client() -> Iterator[Client]:
-    with meshflow.local(3) as client:
+    with local_mesh(3) as client:
         yield client
 
 

@@ -16,13 +16,14 @@ import pytest
 import meshflow
 from meshflow import AsyncClient, Client, flows, task, workflow
 from meshflow.errors import UsageError
+from tests.system.real_mesh import local_mesh
 
 Run = Callable[[Callable[[AsyncClient], Awaitable[None]]], None]
 
 
 @pytest.fixture(scope="module")
 def local() -> Iterator[Client]:
-    with meshflow.local(2) as client:
+    with local_mesh(2) as client:
         yield client
 
 

@@ -24,6 +24,7 @@ from meshflow.client.client import Client
 from meshflow.pickling import pickler
 from tests.patience import IS_LONG
 from tests.skips import needs
+from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -186,7 +187,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
         for name in ("MESHFLOW_RUNTIME_DIR", "MESHFLOW_STATE_DIR"):
             patch.setenv(name, str(tmp_path_factory.mktemp("none")))
-        shared[:] = [stack.enter_context(meshflow.local(SLOTS))]
+        shared[:] = [stack.enter_context(local_mesh(SLOTS))]
         yield
 
 

@@ -20,12 +20,12 @@ from pathlib import Path
 
 import pytest
 
-import meshflow
 from meshflow.client.client import Client
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.executor import Executor
 from meshflow.session.connection.mesh import NoMesh
 from tests.patience import PATIENCE_S
+from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -58,7 +58,7 @@ def nothing_runs_here(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
 
 @pytest.fixture(scope="module")
 def client(nothing_runs_here: None) -> Iterator[Client]:
-    with meshflow.local(3) as client:
+    with local_mesh(3) as client:
         yield client
 
 

@@ -6,8 +6,10 @@ import shutil
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -58,26 +60,37 @@ def put_stand_in(folder: Path, name: str) -> None:
     program.chmod(0o755)
 
 
+@pytest.fixture(scope="module")
+def real_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], str]]:
+    """Gives the image of a real runtime. Its name tells our containers from those of tests that run meanwhile."""
+
+    @cache
+    def tag(runtime: str) -> str:
+        _build(runtime, tmp_path_factory.mktemp("image"))
+        subprocess.run([runtime, "tag", REAL_IMAGE, image := f"{REAL_IMAGE}-{os.getpid()}"], check=True)
+        tags.callback(subprocess.run, [runtime, "rmi", image], check=True, capture_output=True)
+        return image
+
+    with ExitStack() as tags:
+        yield tag
+
+
 @pytest.fixture(params=["podman", "docker", "apptainer", "real podman", "real docker"])
-def node(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+def node(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, real_image: Callable[[str], str]
+) -> Node:
     """A node with one container runtime."""
     runtime = request.param.rpartition(" ")[2]
     if request.param.startswith("real "):
         _configure(tmp_path, monkeypatch)
-        _build(runtime, tmp_path)
-        # A name of our own, to know our containers from those of tests that run at the same time.
-        image = f"{REAL_IMAGE}-{os.getpid()}"
-        subprocess.run([runtime, "tag", REAL_IMAGE, image], check=True)
-        yield Node(runtime, image, is_real=True)
-        subprocess.run([runtime, "rmi", image], check=True, capture_output=True)
-        return
+        return Node(runtime, real_image(runtime), is_real=True)
     folder, records = tmp_path / "bin", tmp_path / "records"
     folder.mkdir()
     records.mkdir()
     put_stand_in(folder, runtime)
     monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
     monkeypatch.setenv("STAND_IN_RECORDS", str(records))
-    yield Node(runtime, "box", is_real=False, records=records)
+    return Node(runtime, "box", is_real=False, records=records)
 
 
 def _configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ from tests.flows.conftest import Composer, mapped
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client
 from tests.patience import PATIENCE_S
 from tests.system.conftest import MakeMesh, make_mesh
-from tests.system.real_mesh import eventually
+from tests.system.real_mesh import eventually, local_mesh
 
 __all__ = ["make_mesh", "mesh", "mongo_url", "mongod", "store_client"]
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture(scope="module")
 def client() -> Iterator[Client]:
     """That of a mesh with a single slot: a flow that waits for another must not hold it."""
-    with meshflow.local(1) as client:
+    with local_mesh(1) as client:
         yield client
 
 

@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshflow.client.client import Client
+from meshflow.client.local_mesh import LocalClient, local
 from meshflow.config.config import Config
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import State
@@ -25,6 +27,7 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.runs.handle import RunHandle
 from meshflow.views.nodes import NodeReport
 from tests.patience import PATIENCE_S
+from tests.system.forked_commands import Process, start
 
 PACKAGE = Path(__file__).parents[2]
 
@@ -32,6 +35,11 @@ _TIMEOUT = "MESHFLOW_MESH__TIMEOUT_S"
 """How long clients wait for a node that is silent."""
 
 DEFAULT_QUEUES = ("workflow", "dag", "task")
+
+_IMPORTS_OF_TESTS = ["pytest", "meshflow.client.async_client", "meshflow.client.local_mesh"]
+
+PRELOAD = {"MESHFLOW_NODE__PRELOAD": str(_IMPORTS_OF_TESTS)}
+"""For nodes that run many functions of test files. Otherwise each task process imports these modules with its file."""
 
 _POLL_S = 0.02
 
@@ -95,7 +103,7 @@ class RealMesh:
             **(environment or {}),
         }
         """What the programs of this host see."""
-        self._nodes: dict[str, subprocess.Popen[bytes]] = {}
+        self._nodes: dict[str, Process] = {}
         self._clients: list[Client] = []
         for each in ("home", "run", "state", "work"):
             (folder / each).mkdir(parents=True, mode=0o700)
@@ -118,15 +126,8 @@ class RealMesh:
         if name in self._nodes and self._nodes[name].poll() is not None:
             _let_go(self._nodes[name])
         with self.log(name).open("ab") as log:
-            self._nodes[name] = subprocess.Popen(
-                [*self.command, *command, *more],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=self.environment,
-                cwd=self.work,
-                start_new_session=True,
-            )
+            streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log.fileno()}
+            self._nodes[name] = start([*self.command, *command, *more], self.environment, self.work, **streams)
 
     def await_ready(self, *names: str) -> None:
         """Wait until these nodes listen (no name: all)."""
@@ -201,15 +202,18 @@ class RealMesh:
         self, *arguments: str, cwd: Path | None = None, timeout: float = PATIENCE_S
     ) -> "subprocess.CompletedProcess[str]":
         """Run `meshflow` with these arguments to its end."""
-        return subprocess.run(
-            [*self.command, *arguments],
-            capture_output=True,
-            text=True,
-            timeout=timeout,
-            env=self.environment,
-            cwd=cwd or self.work,
-            stdin=subprocess.DEVNULL,
-        )
+        command = [*self.command, *map(os.fspath, arguments)]
+        with open(os.devnull) as nothing, tempfile.TemporaryFile("a+") as out, tempfile.TemporaryFile("a+") as err:
+            streams = {"stdin": nothing.fileno(), "stdout": out.fileno(), "stderr": err.fileno()}
+            process = start(command, self.environment, cwd or self.work, **streams)
+            try:
+                code = process.wait(timeout)
+            finally:
+                process.kill()
+                process.wait(PATIENCE_S)
+            out.seek(0)
+            err.seek(0)
+            return subprocess.CompletedProcess(command, code, out.read(), err.read())
 
     def write(self, name: str, text: str) -> Path:
         """A file in the folder of the user."""
@@ -267,7 +271,7 @@ class RealMesh:
 @contextmanager
 def running(folder: Path, *names: str, slots: int = 2) -> Iterator[RealMesh]:
     """A mesh of nodes that serve all queues, are ready and know each other."""
-    mesh = RealMesh(folder)
+    mesh = RealMesh(folder, environment=PRELOAD)
     try:
         for name in names:
             mesh.start(name, slots=slots)
@@ -279,7 +283,14 @@ def running(folder: Path, *names: str, slots: int = 2) -> Iterator[RealMesh]:
         print(mesh.logs())  # pytest shows it if the test failed
 
 
-def _let_go(process: "subprocess.Popen[bytes]") -> None:
+def local_mesh(slots: int | None = None) -> LocalClient:
+    """`meshflow.local`, with a node that has the modules of `PRELOAD`."""
+    config = Config()
+    config.load_from_dict({"node": {"preload": _IMPORTS_OF_TESTS}})
+    return local(slots, config=config)
+
+
+def _let_go(process: Process) -> None:
     process.wait(PATIENCE_S)
     for pipe in (process.stdin, process.stdout):
         if pipe is not None:

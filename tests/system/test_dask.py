@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-import meshflow
 from meshflow.client.client import Client
 from meshflow.packing.calls import RemoteTraceback
+from tests.system.real_mesh import local_mesh
 
 dask = pytest.importorskip("dask", minversion="2025.1")
 from dask.callbacks import Callback  # noqa: E402
@@ -29,7 +29,7 @@ Get = Callable[..., Any]
 
 @pytest.fixture(scope="module")
 def client() -> Iterator[Client]:
-    with meshflow.local(2) as client:
+    with local_mesh(2) as client:
         yield client
 
 

@@ -17,6 +17,7 @@ import meshflow
 from meshflow.client.client import Client
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
+from tests.system.real_mesh import local_mesh
 
 joblib = pytest.importorskip("joblib", minversion="1.5")
 from joblib import Parallel, delayed, parallel_config  # noqa: E402
@@ -42,7 +43,7 @@ def in_pool(count):
 
 @pytest.fixture(scope="module")
 def client() -> Iterator[Client]:
-    with meshflow.local(2) as client:
+    with local_mesh(2) as client:
         yield client
 
 

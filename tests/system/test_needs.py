@@ -15,7 +15,7 @@ from meshflow import AsyncClient, task, workflow
 from meshflow.errors import MeshflowError
 from meshflow.protocol.records import State
 from meshflow.tasks import ShellTask
-from tests.system.real_mesh import RealMesh, eventually, finish, printed
+from tests.system.real_mesh import PRELOAD, RealMesh, eventually, finish, printed
 
 pytestmark = pytest.mark.system
 
@@ -44,7 +44,7 @@ def counts(folder: str):
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    mesh = RealMesh(tmp_path_factory.mktemp("needs"), environment={"CUDA_VISIBLE_DEVICES": "x,y"})
+    mesh = RealMesh(tmp_path_factory.mktemp("needs"), environment={**PRELOAD, "CUDA_VISIBLE_DEVICES": "x,y"})
     try:
         mesh.start("big", ("workflow", "dag", "task"), 4, "--memory", "300MB", "--offers", "detector=1")
         mesh.await_ready("big")

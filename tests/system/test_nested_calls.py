@@ -11,6 +11,7 @@ import meshflow
 from meshflow.client.client import Client
 from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
+from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -20,7 +21,7 @@ cloudpickle.register_pickle_by_value(sys.modules[__name__])  # task processes ne
 @pytest.fixture(scope="module")
 def client() -> Iterator[Client]:
     """That of a mesh with a single slot."""
-    with meshflow.local(1) as client:
+    with local_mesh(1) as client:
         yield client
 
 

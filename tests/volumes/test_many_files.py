@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-import meshflow
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.client.planner import Prospect, dry_run
@@ -25,7 +24,7 @@ from meshflow.volumes import Volume, find_files
 from tests.patience import PATIENCE_S
 from tests.skips import needs_program
 from tests.source_tree import ROOT
-from tests.system.real_mesh import eventually
+from tests.system.real_mesh import eventually, local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -57,7 +56,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def client(programs: Path) -> Iterator[Client]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
-        with meshflow.local(2) as client:
+        with local_mesh(2) as client:
             yield client
 
 

@@ -18,7 +18,7 @@ from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish
 
 pytest.importorskip("playwright")
 
-from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 
@@ -118,12 +118,20 @@ def browser() -> Iterator[Browser]:
         yield made
 
 
+@pytest.fixture(scope="module")
+def window(browser: Browser, address: str) -> Iterator[BrowserContext]:
+    """It has an empty tab, because opening a window takes as long as a test."""
+    with browser.new_context(base_url=address) as context:
+        context.new_page()
+        yield context
+
+
 @pytest.fixture
-def page(browser: Browser, address: str) -> Iterator[Page]:
+def page(window: BrowserContext, address: str) -> Iterator[Page]:
     """A new tab, whose addresses are relative to the page."""
     wrong: list[str] = []
-    with browser.new_context(base_url=address) as context:
-        tab = context.new_page()
+    window.set_offline(False)
+    with window.new_page() as tab:
         tab.set_default_timeout(PATIENCE_S * 1000)
         tab.on("console", lambda message: wrong.append(message.text) if message.type == "error" else None)
         tab.on("pageerror", lambda error: wrong.append(str(error)))
