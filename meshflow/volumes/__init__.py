@@ -5,7 +5,7 @@ outputs to the volume. Functions store single values with `save_file` and `load_
 identifies the file, and can be passed between tasks like any other value.
 
 *Repeated tasks.* A task may run twice, and the later attempt may end first. So when a file is replaced, the old one
-stays on the volume under its checksum (`storage.py`). Each task gets exactly the version that its `FileRef` identifies.
+stays on the volume under its checksum (`uploads.py`). Each task gets exactly the version that its `FileRef` identifies.
 
 Only processes that access a volume need the extra `volumes`. Names are imported on first use, because most steps have
 no files.
@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from meshflow.tasks.file_finder import find_files
+    from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
     from meshflow.volumes.file_ref import FileRef
     from meshflow.volumes.file_types import FileType, UnknownFileType, register_file_type
     from meshflow.volumes.files import load_file, save_file
     from meshflow.volumes.keys import BadKey
-    from meshflow.volumes.storage import FileChanged, MissingFile, VolumeFailed
     from meshflow.volumes.volume import BadVolume, Volume
 
 __all__ = [
@@ -42,13 +42,13 @@ __all__ = [
 _MODULES = {
     "BadKey": ".keys",
     "BadVolume": ".volume",
-    "FileChanged": ".storage",
+    "FileChanged": ".errors",
     "FileRef": ".file_ref",
     "FileType": ".file_types",
-    "MissingFile": ".storage",
+    "MissingFile": ".errors",
     "UnknownFileType": ".file_types",
     "Volume": ".volume",
-    "VolumeFailed": ".storage",
+    "VolumeFailed": ".errors",
     "find_files": "..tasks.file_finder",
     "load_file": ".files",
     "register_file_type": ".file_types",

@@ -15,7 +15,17 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.tasks import ShellTask
 from meshflow.tasks.shell_template import ShellTemplate
 from meshflow.tasks.step_receipt import Result, StepReceipt
-from meshflow.volumes import FileChanged, MissingFile, Volume, checksums, late_files, save_file, staging, storage
+from meshflow.volumes import (
+    FileChanged,
+    MissingFile,
+    Volume,
+    checksums,
+    connection,
+    file_states,
+    late_files,
+    save_file,
+    staging,
+)
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.output_files import declared_outputs
 from meshflow.volumes.staging import Staging
@@ -43,7 +53,7 @@ def readings(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         sizes.append(found[0])
         return found
 
-    monkeypatch.setattr(storage, "digest", counted)
+    monkeypatch.setattr(file_states, "digest", counted)
     return sizes
 
 
@@ -122,7 +132,7 @@ def test_outputs_that_lead_to_other_files_are_copied_and_all_others_renamed(top:
 
 
 def test_step_works_on_the_disk_of_its_volume(other_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(storage, "is_own_disk", lambda _: True)  # Programs may be forbidden on it.
+    monkeypatch.setattr(connection, "is_own_disk", lambda _: True)  # Programs may be forbidden on it.
     with staged(other_disk).folder([], ["out"]) as folder:
         (folder / "out").touch()
         inode = (folder / "out").stat().st_ino

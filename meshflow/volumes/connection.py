@@ -1,0 +1,294 @@
+"""An open volume: its paths, listings and notes, and the errors of its filesystem in our words."""
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from functools import lru_cache
+from pathlib import Path
+from tempfile import gettempdir
+from typing import Any
+
+from meshflow.dependencies.observer import observer
+from meshflow.dependencies.states import status
+from meshflow.errors import MeshflowError
+from meshflow.pickling import pickler
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.volumes import listing
+from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
+from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
+from meshflow.volumes.keys import RESERVED, spelling_hint
+from meshflow.volumes.known_hosts import HostKeyRefused
+from meshflow.volumes.local_folder import LocalFolder, is_own_disk
+from meshflow.volumes.volume import Volume
+
+StrPath = str | Path
+
+
+TRIES = 3
+"""The number of attempts to read a file that changes meanwhile."""
+
+
+MODE = 0o777
+"""The permissions to read, write and run a file."""
+
+
+_MAX_NOTE_BYTES = 64 * 1024 * 1024
+
+
+class Access(Enum):
+    """What a `Storage` may do to find the checksum of a file."""
+
+    FULL = auto()
+    """Read it, and leave a note for others."""
+    READ = auto()
+    STAMPS = auto()
+    """Only compare its stamp, and only in a folder. Otherwise it raises `FileChanged`."""
+
+
+class Connection:
+    """The part of a `Storage` that needs the content of no file."""
+
+    def __init__(self, volume: Volume, access: Access = Access.FULL) -> None:
+        """Raises:
+        VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
+        """
+        self._volume = volume
+        self._access = access
+        self._fs: Any = None
+        self.ignored_links: list[str] = []
+        """The links that the last `keys_below` has left out, because they lead to no file."""
+        try:
+            self._fs, self._top = open_filesystem(volume)
+        except HostKeyRefused as exc:
+            raise VolumeFailed(f"volume {volume.name!r} is not opened: {exc}") from None
+        except ImportError as exc:
+            raise VolumeFailed(
+                f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra 'volumes', and for "
+                "s3:// and sftp:// that of the same name"
+            ) from exc
+        except Exception as exc:
+            raise self._failure(exc, "opened") from None
+        self._is_local = isinstance(self._fs, LocalFolder)
+        self._check_folder()
+        self._device, self._is_beside_tmpdir = _disk_of(self._top, gettempdir()) if self._is_local else (-1, False)
+        self.is_remote = (
+            not (self._is_beside_tmpdir or is_own_disk(self._top))
+            if self._is_local
+            else "memory" not in self._fs.protocol
+        )
+        """Whether copies of its files on this node save time."""
+        if access is Access.STAMPS and not self._is_local:
+            raise FileChanged(f"the files of volume {volume.name!r} are too far away")
+        self._description = _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
+
+    @property
+    def folder(self) -> str | None:
+        """Its path without a slash at the end; None: it is no folder of this host."""
+        return self._top if self._is_local else None
+
+    def work_area(self) -> Path | None:
+        """The place for working folders from which outputs are renamed; None: `TMPDIR` serves as well, or better."""
+        if not self._is_local or self._is_beside_tmpdir or self.is_remote or set(self._top) & set(',:"\n'):
+            return None  # Containers cannot mount such names.
+        area = Path(self._top, RESERVED, "work")
+        with suppress(OSError):
+            self._make_folder(f"{area}/")
+        return area if os.access(area, os.W_OK) else None
+
+    def keys_below(self, tree: str) -> list[str]:
+        """The files below a directory whose name ends in a slash, at any depth; none if it does not exist."""
+        top = self._path(tree)
+        with self._translate_errors(f"searched for {tree!r}"):
+            self._fs.invalidate_cache()
+            try:
+                found = self._fs.find(top, detail=True)
+            except FileNotFoundError:
+                return []
+            # The target of a link may be a directory, or missing.
+            paths = [path for path, info in found.items() if not is_link(info) or self._fs.isfile(path)]
+        start = f"{self._top}/"
+        self.ignored_links = sorted(path.removeprefix(start) for path in found.keys() - paths)
+        # Some filesystems return a file of that name, and some list markers of empty directories.
+        keys = [path.removeprefix(start) for path in paths if path.startswith(top) and not path.endswith("/")]
+        return [key for key in keys if key.startswith(tree)]
+
+    def names_in(self, folder: str) -> Sequence[str]:
+        """The sorted names in a directory, with a slash after those of directories; none if it does not exist. The
+        top of the volume is the empty text."""
+        path = self._path(folder)
+        with self._translate_errors(f"searched in {folder!r}"), suppress(FileNotFoundError, NotADirectoryError):
+            if self._is_local:
+                with observer.paused():
+                    return listing.names_in(path)
+            self._fs.invalidate_cache()
+            names = set()
+            for info in self._fs.ls(path, detail=True):
+                own = info["name"].rstrip("/")
+                is_folder = self._fs.isdir(own) if is_link(info) else info["type"] == "directory"
+                if own.strip("/") != path.strip("/"):  # Some filesystems list a marker of the directory itself.
+                    names.add(own.rpartition("/")[2] + "/" * is_folder)
+            return sorted(names)
+        return []
+
+    def refresh(self, key: str) -> None:
+        """Make the client of a network disk ask its server about this file again."""
+        for end in [at for at, character in enumerate(f"/{key}") if character == "/"]:
+            with suppress(OSError), os.scandir(self._path(key[:end])) as entries:
+                for _ in entries:
+                    pass
+        with suppress(OSError):
+            self._fs.open(self._path(key), "rb").close()
+
+    def mode(self, key: str) -> int | None:
+        """The permissions of a file; None: the volume has none. Raises as `fetch`."""
+        return self._info(self._path(key), key)["mode"] & MODE if self._is_local else None
+
+    def read_note(self, name: str) -> bytes:
+        """The content of a small file below `.meshflow/`; empty if it cannot be read."""
+        try:
+            path = self._path(f"{RESERVED}/{name}")
+            if self._is_local:
+                return self._fs.read(path, _MAX_NOTE_BYTES)  # type: ignore[no-any-return]
+            self._fs.invalidate_cache()
+            with self._fs.open(path, "rb") as file:
+                return bytes(file.read(min(_MAX_NOTE_BYTES, self._fs.size(path))))
+        except Exception:  # The libraries of filesystems raise anything.
+            return b""
+
+    def write_note(self, name: str, data: bytes) -> None:
+        """Replace a small file below `.meshflow/`. It is not synced, so its readers must notice damage.
+
+        Raises:
+            VolumeFailed: it cannot be written.
+        """
+        path = self._path(f"{RESERVED}/{name}")
+        if self._is_local:
+            with suppress(OSError):  # Most notes are new.
+                self._fs.pipe_file(path, data)
+                return
+        draft = self._draft_path()
+        with self._translate_errors("written to"):
+            self._make_folder(path)
+            self._make_folder(draft)
+            self._fs.pipe_file(draft, data)
+            self._fs.mv(draft, path)
+
+    def record(self, kind: Kind, key: str, state: str) -> None:
+        """Make a file or folder a dependency of the running task."""
+        observer.add(self.dependency(kind, key, state))
+
+    def dependency(self, kind: Kind, key: str, state: str) -> Dependency:
+        """A file or folder of this volume as a dependency."""
+        return Dependency(kind, key, state, self._description)
+
+    def _check_folder(self) -> None:
+        """Refuse a missing folder. Its name may be misspelt, or its disk may not be mounted. A new folder would then be
+        on another disk, where nobody looks."""
+        if not self._top or not (self._is_local or "sftp" in self._fs.protocol):
+            return
+        with self._translate_errors("opened"):
+            exists = self._fs.isdir(self._top)
+        if not exists:
+            raise VolumeFailed(
+                f"volume {self._volume.name!r} has the folder {self._top!r}, which is not there, as seen from "
+                f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new"
+            )
+
+    def _path(self, key: str) -> str:
+        return f"{self._top}/{key}"
+
+    def _draft_path(self) -> str:
+        return f"{self._top}/{RESERVED}/new/{os.urandom(16).hex()}"
+
+    def _version_path(self, sha256: str) -> str:
+        return self._path(version_key(sha256))
+
+    def _info(self, path: str, key: str) -> dict[str, Any]:
+        """The information of the volume about a file."""
+        with self._translate_errors(f"read for {key!r}"):
+            self._fs.invalidate_cache()
+            try:
+                found: dict[str, Any] = self._fs.info(path)
+            except FileNotFoundError:
+                raise self._missing(key) from None
+        if found["type"] == "directory":
+            raise MissingFile(
+                f"{key!r} on volume {self._volume.name!r} is a directory, not a file; write {key + '/'!r} for all "
+                "files below it"
+            )
+        return found
+
+    def _file_info(self, key: str) -> dict[str, Any]:
+        self._fs.invalidate_cache()
+        found: dict[str, Any] = self._fs.info(self._path(key))
+        if found["type"] == "directory":
+            raise VolumeFailed(
+                f"file {key!r} cannot be written: volume {self._volume.name!r} has a directory of that name"
+            )
+        return found
+
+    def _make_folder(self, path: str) -> None:
+        # Buckets have no folders, and creating one would create the bucket.
+        if not hasattr(self._fs, "async_impl") or not self._fs.async_impl:
+            folder = path.rpartition("/")[0]
+            for _ in range(TRIES):
+                with suppress(OSError):  # By SSH, this fails if another process creates the folder at the same time.
+                    self._fs.makedirs(folder, exist_ok=True)
+                    return
+            self._fs.makedirs(folder, exist_ok=True)
+
+    def _missing(self, key: str) -> MissingFile:
+        hint = spelling_hint(key)
+        return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url}){hint}")
+
+    def _translate_errors(self, action: str) -> "_ErrorTranslator":
+        """Convert all exceptions of filesystem libraries to `VolumeFailed`."""
+        return _ErrorTranslator(self, action)
+
+    def _failure(self, exc: Exception, action: str) -> MeshflowError:
+        if isinstance(exc, MeshflowError):
+            return exc
+        if self._fs is not None:
+            close_filesystem(self._fs)
+        return VolumeFailed(
+            f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
+            "see that it is there, has room, and lets this node in"
+        )
+
+
+class _ErrorTranslator:
+    __slots__ = ("_action", "_connection")
+
+    def __init__(self, connection: Connection, action: str) -> None:
+        self._connection, self._action = connection, action
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, exc: BaseException | None, _trace: object) -> None:
+        if isinstance(exc, Exception) and not isinstance(exc, MeshflowError):
+            raise self._connection._failure(exc, self._action) from None  # The steps of the libraries would fill pages.
+
+
+def version_key(sha256: str) -> str:
+    """The key under which a replaced file with this checksum is kept."""
+    return f"{RESERVED}/old/{sha256}"
+
+
+@lru_cache(maxsize=64)
+def _disk_of(folder: str, tmpdir: str) -> tuple[int, bool]:
+    """The device of a folder, and whether `TMPDIR` is on it."""
+    with suppress(OSError):
+        return (device := status(f"{folder}/").st_dev), device == status(tmpdir).st_dev
+    return -1, True
+
+
+def _describe(volume: Volume) -> str:
+    """The volume in a dependency."""
+    return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
+
+
+@lru_cache(maxsize=64)
+def _describe_plain(name: str, url: str) -> str:
+    return _describe(Volume(name, url))

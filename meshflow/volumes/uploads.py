@@ -1,0 +1,232 @@
+"""Puts files of this node on a volume.
+
+Invariants:
+1. A file becomes visible under its key only when it is complete: it is written below `.meshflow/new/`, and then moved.
+2. If a visible file is replaced, the old version stays on the volume, below `.meshflow/old/`, under its checksum. So a
+   `FileRef` finds its version, whoever has written to its key since: a repeated attempt, or another run.
+
+If two processes replace a file at exactly the same time, one version may be lost. The checksum of a `FileRef` then
+shows this.
+"""
+
+import errno
+import os
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from meshflow.dependencies.states import status
+from meshflow.errors import WorkflowError
+from meshflow.protocol.dependencies import Kind
+from meshflow.system import linux
+from meshflow.volumes.checksums import FileState, stamp_of
+from meshflow.volumes.connection import MODE, StrPath
+from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.file_states import FileStates, size_and_checksum
+from meshflow.volumes.filesystems import put_file
+
+_MAX_SINGLE_SYNCS = 32
+"""For more outputs of a step, their whole disk is synced once."""
+
+
+_writable: set[str] = set()
+"""The URLs of the volumes to which this process has been able to write."""
+
+
+@dataclass(frozen=True, slots=True)
+class Draft:
+    """A file on the volume that is not visible under its key yet."""
+
+    ref: FileRef
+    path: str
+    """The path of the draft; empty if the volume already has this file under its key."""
+    is_original: bool = False
+    """Whether it is the file in the working folder itself, which is on the same disk."""
+
+
+class Uploads(FileStates):
+    """The part of a `Storage` that writes files."""
+
+    def check_writable(self) -> None:
+        """Check whether files can be written to the volume. Each process does this once.
+
+        Raises:
+            VolumeFailed: files cannot be written.
+        """
+        if self._volume.url in _writable:
+            return
+        path = self._draft_path()
+        with self._translate_errors("written to"):
+            self._make_folder(path)
+            self._fs.pipe_file(path, b"")
+            with suppress(Exception):
+                self._fs.rm_file(path)
+        _writable.add(self._volume.url)
+
+    def upload(self, source: StrPath, key: str, type_name: str, *, may_move: bool = False) -> Draft:
+        """Copy a file of this node to the volume, not yet visible under `key`. Publish or discard the draft.
+        `may_move`: nobody needs the file afterwards.
+
+        Raises:
+            VolumeFailed: the file cannot be written, or did not arrive completely.
+        """
+        size, sha256 = size_and_checksum(source)
+        found = status(source)
+        ref = FileRef(self._volume, key, type_name, size, sha256, found.st_mode & MODE)
+        with self._translate_errors(f"written to for {key!r}"):
+            if self._has_file(ref):
+                return Draft(ref, "")  # A retry or a doubled execution makes it again.
+            is_private = found.st_nlink == 1 and found.st_uid == os.geteuid()
+            if may_move and is_private and self._is_local and found.st_dev == self._device:
+                return Draft(ref, str(source), is_original=True)
+            return self._copy_to_draft(source, ref)
+
+    def publish(self, draft: Draft) -> FileRef:
+        """Make a draft visible under its key, in one step and completely. The previous file is kept under its checksum.
+
+        Raises:
+            VolumeFailed: the volume cannot do this.
+        """
+        self.publish_all([draft])
+        return draft.ref
+
+    def publish_all(self, drafts: Sequence[Draft]) -> None:
+        """`publish` each of them, after all are safe on the disk."""
+        if self._is_local:
+            with self._translate_errors("written to"):
+                _sync([draft.path for draft in drafts if draft.path])
+        for draft in drafts:
+            ref, path = draft.ref, self._path(draft.ref.key)
+            if draft.path:
+                with self._translate_errors(f"written to for {ref.key!r}"):
+                    self._put_in_place(draft)
+            if self.is_remote:
+                with suppress(WorkflowError):  # Another process may replace it at the same time.
+                    self._cache_checksum(self._state(path, self._info(path, ref.key), ref.sha256), ref.sha256)
+            self.record(Kind.SAVED, ref.key, ref.sha256)
+
+    def discard(self, draft: Draft) -> None:
+        """Remove a draft. If this fails, the draft remains without any harm."""
+        if draft.path and not draft.is_original:
+            with suppress(Exception):
+                self._fs.rm_file(draft.path)
+
+    def restore(self, ref: FileRef) -> bool:
+        """Restore this version of the file under its key. False: it no longer exists.
+
+        Raises: as `publish`.
+        """
+        with self._translate_errors(f"written to for {ref.key!r}"):
+            if self.checksum(ref.key) == ref.sha256:
+                return True
+            if not self.has_version(ref.sha256):
+                return False
+            draft = Draft(ref, self._draft_path())
+            self._make_folder(draft.path)
+            self._fs.cp_file(self._version_path(ref.sha256), draft.path)
+            if self._is_local:
+                _copy_mode_and_time(self._version_path(ref.sha256), draft.path)
+        self.publish(draft)
+        return True
+
+    def _has_file(self, ref: FileRef) -> bool:
+        """Whether the file under its key has the same content and permissions."""
+        try:
+            found = self._file_info(ref.key)
+        except FileNotFoundError:
+            return False
+        has_mode = not self._is_local or found["mode"] & MODE == ref.mode
+        return has_mode and found["size"] == ref.size and self.checksum(ref.key) == ref.sha256
+
+    def _copy_to_draft(self, source: StrPath, ref: FileRef) -> Draft:
+        draft = Draft(ref, self._draft_path())
+        try:
+            self._make_folder(draft.path)
+            put_file(self._fs, Path(source), draft.path)
+            if self._is_local:
+                _copy_mode_and_time(str(source), draft.path)
+            uploaded_bytes = self._fs.info(draft.path)["size"]
+            if uploaded_bytes != ref.size:
+                raise VolumeFailed(
+                    f"file {ref.key!r} has {ref.size} bytes, of which {uploaded_bytes} arrived on volume "
+                    f"{self._volume.name!r}; check that there is room on it"
+                )
+        except BaseException:
+            self.discard(draft)
+            raise
+        return draft
+
+    def _put_in_place(self, draft: Draft) -> None:
+        ref, path = draft.ref, self._path(draft.ref.key)
+        self._make_folder(path)
+        if (sha256 := self.checksum(ref.key)) is not None:
+            self._archive(path, sha256)
+        mark = self._mark(draft.path)
+        try:
+            self._fs.mv(draft.path, path)
+        except OSError as exc:
+            if exc.errno != errno.EXDEV or not draft.is_original:  # One disk may be mounted twice.
+                raise
+            copied = self._copy_to_draft(Path(draft.path), ref)
+            _sync([copied.path])
+            return self._put_in_place(copied)
+        with suppress(FileNotFoundError):  # Another process may replace it at the same time.
+            if mark is not None and mark == _mark_of(found := self._file_info(ref.key)):
+                self._remember(ref.key, FileState(ref.size, ref.sha256, stamp_of(found)))
+        return None
+
+    def _mark(self, path: str) -> object:
+        """What a draft will have under its key only as long as nobody writes to it; None: there is no such thing."""
+        found = self._fs.info(path)
+        if not self._is_local:
+            return _mark_of(found)
+        # No later change gets this time, even within the same tick. Disks with coarse times round it.
+        with suppress(PermissionError):
+            os.utime(path, ns=(time.time_ns(), found["mtime_ns"] + 1))
+            return _mark_of(found | {"mtime_ns": found["mtime_ns"] + 1})
+        return None
+
+    def _archive(self, path: str, sha256: str) -> None:
+        """Also keep a file under a second name. If the filesystem cannot copy it, it is moved there: its first name is
+        missing until the new file replaces it, and in the meantime a search by its checksum finds it."""
+        old = self._version_path(sha256)
+        if self._fs.exists(old):
+            return
+        self._make_folder(old)
+        if self._is_local:
+            with suppress(FileExistsError):
+                os.link(path, old)
+            return
+        try:
+            self._fs.cp_file(path, old)
+        except NotImplementedError:
+            with suppress(FileNotFoundError):  # As above.
+                self._fs.mv(path, old)
+
+
+def _mark_of(found: Mapping[str, Any]) -> object:
+    return (found["ino"], found["size"], found["mtime_ns"]) if "mtime_ns" in found else found.get("ETag")
+
+
+def _copy_mode_and_time(source: str, target: str) -> None:
+    found = status(source)
+    with suppress(PermissionError):  # Not every filesystem has permissions.
+        os.chmod(target, found.st_mode & MODE)
+    with suppress(PermissionError):
+        os.utime(target, ns=(time.time_ns(), found.st_mtime_ns))
+
+
+def _sync(paths: Sequence[str]) -> None:
+    """Write these files of one disk to it, so that after a power cut no name exists without its content."""
+    for path in paths:
+        file = os.open(path, os.O_RDONLY)
+        try:
+            if len(paths) > _MAX_SINGLE_SYNCS and linux.syncfs(file):
+                return
+            os.fsync(file)
+        finally:
+            os.close(file)
