@@ -109,6 +109,8 @@ class Worker:
         self._pace = Pace(settings.horizon_s, settings.max_prefetch)
         self._ended_at = -math.inf
         """The time at which the last task ended."""
+        self._share = 1.0
+        """The share of its duration that has counted. The jobs behind it wait so much longer than they seem to."""
         self._sent_at = -math.inf
         """The time at which reports and credit were last sent."""
         self._holding_at = math.inf
@@ -242,9 +244,8 @@ class Worker:
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
         own_s = report.ended_at - report.started_at
-        if report.files and own_s < self.settings.horizon_s:  # Behind longer ones, jobs would become stale.
-            own_s *= _FILES_SHARE
-        if (held := self._end((report.attempt,), own_s, now)) is None:
+        is_short_step = report.files and own_s < self.settings.horizon_s  # Behind longer ones, jobs would become stale.
+        if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
             return
         if held.is_cancelled and report.state is State.FAILED:
             # An owner has ended it. If another owner still counts it, this must not look like a failure.
@@ -261,17 +262,18 @@ class Worker:
         if held := self._end(report.attempts, median_s(report.started_at[0], report.ended_at), now):
             self._report(report, held.owner)
 
-    def _end(self, attempts: Sequence[Attempt], own_s: float, now: float) -> HeldJob | None:
-        """Attempts of a job have ended. `own_s` is the duration of each in its process. Returns the data of the job;
-        None: the attempts are not on this node."""
+    def _end(self, attempts: Sequence[Attempt], own_s: float, now: float, share: float = 1.0) -> HeldJob | None:
+        """Attempts of a job have ended. `own_s` is the duration of each in its process, of which `share` counts.
+        Returns the data of the job; None: the attempts are not on this node."""
         ended = self._held.end(attempts)
         if not ended:
             return None
         self._ended.note(attempts[0], None)  # A repeated pack is recognized by its first attempt.
         self._signals.ended(*attempts)
         self.done_count += len(ended)
-        self._ended_at = now
-        self._pace.note_duration((now - ended[0].since) / ended[0].turn, own_s, len(ended), kind_of(ended[0].job))
+        self._ended_at, self._share = now, share
+        turn_s = (now - ended[0].since) / ended[0].turn
+        self._pace.note_duration(turn_s, share * own_s, len(ended), kind_of(ended[0].job))
         return ended[0]
 
     def returned(self, attempt: Attempt, lacks: tuple[str, ...] = (), started_count: int = 0) -> None:
@@ -473,7 +475,7 @@ class Worker:
         soon."""
         slots = 0 if self.bookings.lacks_slots else max(0, self.settings.slots - self.bookings.kept_slots)
         most = self._pace.prefetch(slots)
-        stuck_count = self._held.stuck_count(now - self.settings.stale_s) if most else 0
+        stuck_count = self._held.stuck_count(now - self.settings.stale_s / self._share) if most else 0
         return self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most
 
     @property
