@@ -30,7 +30,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self
 
 from meshflow.errors import StopTask, WorkflowError
 from meshflow.system import linux
@@ -200,7 +200,7 @@ class ProcessGroup:
             self._lifeline, lifeline = os.pipe()
             passed.append(lifeline)
             self._handlers[self._lifeline] = self._note_empty
-            start: Callable[..., subprocess.Popen[bytes]] = partial(
+            start: Callable[..., Any] = partial(
                 subprocess.Popen,
                 cwd=cwd,
                 stdin=subprocess.DEVNULL if stdin is None else self._input_pipe(stdin, passed),

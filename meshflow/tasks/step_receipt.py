@@ -40,6 +40,7 @@ KeyReader = Callable[[str], Dependency]
 
 _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
+_NO_RECEIPT = "it has no receipt"
 
 _UNNEEDED = (Kind.PACKAGE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 """No result depends on the first, and a receipt has the others as its files."""
@@ -111,7 +112,9 @@ class StepReceipt:
             WorkflowError: an output cannot be looked at.
         """
         receipt, now = self.latest, self._now
-        reason = "it has no receipt" if receipt is None else receipt.difference(now)
+        if receipt is None and self.has_named_outputs:  # Then none was replaced either.
+            return Verdict(_NO_RECEIPT)
+        reason = _NO_RECEIPT if receipt is None else receipt.difference(now)
         if reason and ((receipt := self._read(now.key)) is None or receipt.difference(now)):
             return Verdict(reason)
         assert receipt is not None

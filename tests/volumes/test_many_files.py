@@ -118,6 +118,23 @@ def test_the_table_has_the_samples_that_there_are_now(submit: Submit, lab: Path)
     assert (lab / "fits/a.json").exists()
 
 
+def test_short_instances_find_nothing_of_each_other_and_leave_no_folder(submit: Submit, lab: Path) -> None:
+    # Some leave a program running, which writes into their folder for a while.
+    command = (
+        "{ pwd; find . -mindepth 1; } > $out; touch litter seen/litter; "
+        "case $n in ?9) (for _ in 1 2 3 4 5 6 7 8; do touch late; done) > /dev/null 2>&1 & esac"
+    )
+
+    def looking() -> None:
+        ShellTask("look", command, outputs={"out": "seen/$n"}).map([{"n": n} for n in range(60)])
+
+    submit(looking)
+    for n in range(60):
+        folder, *found = (lab / f"seen/{n}").read_text().splitlines()
+        assert found == ["./seen", f"./seen/{n}"]
+        assert n % 10 == 9 or not os.path.exists(folder)
+
+
 def test_the_log_of_a_failed_step_is_kept(submit: Submit, lab: Path) -> None:
     write(lab, {"raw/b.csv": "bad"})
     assert "sample=b" in submit(0, State.FAILED).reason
