@@ -6,6 +6,7 @@ Each is skipped without its library; `make libraries` installs them.
 import subprocess
 import sys
 from importlib.util import find_spec
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -103,10 +104,12 @@ def test_result_is_reused_until_its_data_or_code_changes(
 ):
     if not find_spec(library.partition(".")[0]):
         pytest.skip(needs_library(library))
-    script = tmp_path / "scan.py"
+    script, seeds = tmp_path / "scan.py", count(1)
 
     def submitted():
-        done = calm_pair.cli("submit", str(script), "--wait", timeout=180)
+        with pytest.MonkeyPatch.context() as patch:  # The order of sets must not count.
+            patch.setitem(calm_pair.environment, "PYTHONHASHSEED", str(next(seeds)))
+            done = calm_pair.cli("submit", str(script), "--wait", timeout=180)
         run = calm_pair.client().run(done.stdout.split()[0])
         assert finish(run) is State.COMPLETED, run.reason
         return run.result(), run.view().tasks[0].reason.startswith("cached")

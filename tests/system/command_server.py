@@ -66,12 +66,26 @@ def become(streams: list[int], command: list[str], environment: dict[str, str], 
 
 def show(place: int, texts: list[str]) -> None:
     """Replace what `/proc` shows of this process."""
-    with open("/proc/self/stat") as file:
-        start, end = map(int, file.read().rpartition(")")[2].split()[place : place + 2])
+    start, end = _area(place)
     content = b"\0".join(map(os.fsencode, texts))
     assert len(content) < end - start
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
         os.pwrite(memory.fileno(), content.ljust(end - start, b"\0"), start)
+
+
+def can_show() -> bool:
+    """Whether the kernel allows this. Some sandboxes do not."""
+    try:
+        open("/proc/self/mem", "r+b", buffering=0).close()
+        return all(_area(_ENVIRONMENT_START))
+    except (OSError, ValueError):
+        return False
+
+
+def _area(place: int) -> tuple[int, int]:
+    with open("/proc/self/stat") as file:
+        start, end = map(int, file.read().rpartition(")")[2].split()[place : place + 2])
+    return start, end
 
 
 if __name__ == "__main__":

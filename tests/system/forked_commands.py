@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 
 from tests.patience import IS_STRESS
+from tests.system.command_server import can_show
 
 MESHFLOW = (sys.executable, "-P", "-m", "meshflow")
 
@@ -83,15 +84,22 @@ def start(
     command: Sequence[str], environment: Mapping[str, str], cwd: Path, *, stdin: int, stdout: int, stderr: int
 ) -> Process:
     """Start a program in a new session. `stdin` and `stdout` may be `subprocess.PIPE`."""
-    own, at_start = _read_at_start(os.environ), _read_at_start(environment)
-    is_plain = {**own, "PYTHONPATH": ""} == {**at_start, "PYTHONPATH": ""} and len(repr(command)) < len(_ROOM)
-    if IS_STRESS or tuple(command[: len(MESHFLOW)]) != MESHFLOW or not is_plain:
+    if not _can_fork(command, environment):
         streams = {"stdin": stdin, "stdout": stdout, "stderr": stderr}
         return subprocess.Popen(command, env=environment, cwd=cwd, start_new_session=True, **streams)
     imports = _NODE_IMPORTS if command[len(MESHFLOW) :][:1] == ["node"] else _CLIENT_IMPORTS
     os.umask(umask := os.umask(0o077))
     request = [command, dict(environment), os.path.abspath(cwd), umask]
-    return ForkedCommand(request, _server(imports, *sorted(at_start.items())), stdin, stdout, stderr)
+    server = _server(imports, *sorted(_read_at_start(environment).items()))
+    return ForkedCommand(request, server, stdin, stdout, stderr)
+
+
+def _can_fork(command: Sequence[str], environment: Mapping[str, str]) -> bool:
+    """A server is not worth starting for a variable that one test has set."""
+    own, theirs = _read_at_start(os.environ), _read_at_start(environment)
+    is_usual = tuple(command[: len(MESHFLOW)]) == MESHFLOW and own | {"PYTHONPATH": ""} == theirs | {"PYTHONPATH": ""}
+    fits = len(ascii((command, environment))) - len(ascii(theirs)) < len(_ROOM)
+    return not IS_STRESS and is_usual and fits and can_show()
 
 
 def _read_at_start(environment: Mapping[str, str]) -> dict[str, str]:
