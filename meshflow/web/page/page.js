@@ -148,7 +148,7 @@ const quoted = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAl
 const short = run => run.id.slice(0, 8);
 const ESCAPE = /(\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~]))/;
 const firstLine = text => (text || "").split("\n")[0];
-const tell = text => { const told = document.getElementById("told"); if (told.textContent !== text) told.textContent = text; };
+const announce = text => { const line = document.getElementById("announcement"); if (line.textContent !== text) line.textContent = text; };
 
 // --- pieces ---
 
@@ -165,7 +165,7 @@ const link = (address, ...text) => h("a", { href: `#${address}` }, text);
 const command = text => button(h("code", {}, text), async event => {
   const own = event.currentTarget;
   getSelection().selectAllChildren(own);
-  await navigator.clipboard?.writeText(own.textContent).then(() => tell("Copied"), () => {});
+  await navigator.clipboard?.writeText(own.textContent).then(() => announce("Copied"), () => {});
 }, { class: "command", title: "Copy the command" });
 
 // A printed line. Of the codes for terminals, the usual colours and bold are shown, and the others left out.
@@ -573,7 +573,7 @@ function show(content, isOther, hasMoved) {
   if (hasMoved && side && !side.isConnected && !isOther) main.querySelector(".side").firstChild.scrollIntoView({ block: "nearest" });
   if (hasMoved) main.querySelector(".marked")?.scrollIntoView({ block: "center" });
   const title = [main.querySelector("h1")?.textContent, document.getElementById("state")?.textContent].filter(Boolean).join(": ");
-  if (document.title !== `${title} – MeshFlow`) tell(title);
+  if (document.title !== `${title} – MeshFlow`) announce(title);
   document.title = `${title} – MeshFlow`;
 }
 
