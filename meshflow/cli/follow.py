@@ -55,8 +55,7 @@ def follow_run(
     problem = ""
     try:
         while not subscription.is_done:
-            for update in subscription.step(_REDRAW_S):
-                display.show(update, time.monotonic())
+            display.show_all(subscription.step(_REDRAW_S), time.monotonic())
             if bool(subscription.problem) != bool(problem):
                 problem = subscription.problem
                 display.show_problem(problem, time.monotonic())

@@ -75,6 +75,7 @@ class Progress:
         self._bar_s = _BAR_S
         self._bar_at = started_at
         """The time from which the next state of a progress bar may be printed."""
+        self._unwritten: list[str] = []
         self._footer: Footer | None = None
         self._draw_at = started_at + _FIRST_DRAW_S
         self._printed_ends: set[tuple[str, str]] = set()
@@ -82,8 +83,19 @@ class Progress:
 
     def show(self, update: RunUpdate, now: float) -> None:
         """Print one event or line."""
+        self.show_all([update], now)
+
+    def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
+        """Print events and lines. Events that follow each other are written at once, because each write wakes the
+        program that reads them."""
+        for update in updates:
+            self._show(update, now)
+        self._flush()
+
+    def _show(self, update: RunUpdate, now: float) -> None:
         self.clear()
         if isinstance(update, Line):
+            self._flush()
             echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
             return
         if update.word == "started":
@@ -93,8 +105,9 @@ class Progress:
             and update.word in _PRINTED_EVENTS
             and not (self._is_live and update.word == "started")
         ):
-            self._print(f"{self._task(update)} {self._outcome(update)}{self._count(update)}", now)
+            self._add(f"{self._task(update)} {self._outcome(update)}{self._count(update)}", now)
             if traceback := update.reason.partition("\n")[2]:
+                self._flush()
                 echo(traceback, file=self._err)
         elif update.word in ("lost", "noted"):
             self._print(f"{update.type} {update.name} {self._outcome(update)}", now)
@@ -202,12 +215,22 @@ class Progress:
         return text + ("; will be tried again" if event.retry else "")
 
     def _print(self, text: str, now: float) -> None:
+        self._add(text, now)
+        self._flush()
+
+    def _add(self, text: str, now: float) -> None:
         self._printed_at = now
         line = f"{now - self._started_at:8.3f} s  {text}"
         if self._is_terminal or not line.isprintable():
+            self._flush()
             echo(line, file=self._err)
         else:  # There is nothing to wrap or to remove, and a run may have 200,000 such lines.
-            self._err.write(f"{line}\n")
+            self._unwritten.append(f"{line}\n")
+
+    def _flush(self) -> None:
+        if self._unwritten:
+            text, self._unwritten = "".join(self._unwritten), []
+            self._err.write(text)
             self._err.flush()
 
 
@@ -221,6 +244,11 @@ class JsonLines:
         """Print one event or line."""
         content = line_document(self._run, update) if isinstance(update, Line) else event_document(update)
         print_json(content, is_stream=True)
+
+    def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
+        """Print events and lines."""
+        for update in updates:
+            self.show(update, now)
 
     def show_problem(self, problem: str, now: float) -> None:
         """Print nothing, because the command waits for the mesh."""

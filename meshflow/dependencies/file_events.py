@@ -208,8 +208,9 @@ def record_path(recording: Recording, path: object) -> None:
 
 def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     """The task runs this command in a folder."""
-    referenced = commands.parse_command(words, os.path.abspath(folder), environment)
-    if recording.add_command(referenced, os.path.abspath(folder)) and not os.path.isabs(folder):
+    absolute = os.path.abspath(folder)
+    referenced = commands.parse_command(words, absolute, environment)
+    if recording.add_command(referenced, absolute) and not os.path.isabs(folder):
         _absolute(recording, ".")
     if commands.has_python(referenced):
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
