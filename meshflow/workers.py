@@ -148,6 +148,8 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "join": mesh.join,
         "key_file": mesh.key_file or None,
         "store_url": store_url(config.settings.store),
+        "keeps_replica": config.settings.store.copy,
+        "replica_port": config.settings.store.copy_port,
         "mesh": mesh.name,
         "preset": mesh.preset,
         "notices": Notices(

@@ -16,7 +16,7 @@ from tests.source_tree import Module, check, functions, imports, module_of, modu
 LAYERS = (
     *("errors", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
     *("jsonable", "strict_json", "event_log", "logger", "config/", "core/"),
-    *("system/", "store/", "network/", "values/"),
+    *("system/", "store/", "network/", "replication/", "values/"),
     *("interpreter/", "pickling/", "sources/", "fingerprints/", "models/", "packing/", "dependencies/"),
     *(
         "volumes/",
@@ -62,9 +62,9 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "msgpack": ("processes/ipc/frames.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
     "msgspec": ("protocol/structs.py", "models/conversion.py"),
     "cloudpickle": ("pickling/pickler.py",),
-    "cryptography": ("values/transfer.py",),
+    "cryptography": ("values/transfer.py", "replication/certificates.py"),
     "networkx": ("models/dag.py",),
-    "pymongo": ("store/mongo.py", "store/mongo_url.py"),
+    "pymongo": ("store/mongo.py", "store/mongo_url.py", "replication/admin.py"),
     "gridfs": ("store/mongo.py",),
     "bson": ("store/mongo.py",),
     "zmq": ("network/",),

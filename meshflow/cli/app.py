@@ -61,6 +61,7 @@ COMMANDS = {
     "workflows": Entry("workflows:workflows", "List the workflows that you can submit from here.", SEE),
     "config": Entry("configuration:config", "Show settings; write a settings file or the examples.", SETUP),
     "key": Entry("key:key", "Show the key of the mesh, share it with other hosts, or change it.", SETUP),
+    "store": Entry("store:store", "Back up the store with all runs, or keep it on three hosts.", SETUP),
     "version": Entry("about:version", "Show the version.", SETUP),
     "help": Entry("about:help_", "Help on a command, or on exit-codes, json or refs.", SETUP),
     "chaos": Entry("chaos:chaos", "Cause failures in a test mesh, and check that no run is lost.", SETUP),

@@ -18,6 +18,7 @@ from meshflow.views.forecast import time_left
 
 if TYPE_CHECKING:
     from meshflow.views.nodes import NodeReport
+    from meshflow.views.replicas import Replication
 
 
 def node_table(reports: Sequence["NodeReport"]) -> None:
@@ -40,6 +41,18 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
     for report in reports:
         if report.status is not None and report.status.store_error:
             hint(f"! {report.member.name}: {report.status.store_error}")
+
+
+def replica_table(replication: "Replication") -> None:
+    """Print the replicas of the store, and that a host may be lost, if so."""
+    rows = [
+        [each.host, each.state.value, "yes" if each.has_vote else "no", each.address] for each in replication.replicas
+    ]
+    if rows:
+        click.echo()
+        table(["REPLICA ON", "STATE", "VOTE", "ADDRESS"], rows)
+    if replication.may_lose_host:
+        echo(replication.text)
 
 
 def _slots(report: "NodeReport") -> str:

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from meshflow.session.runs.summary import RunSummary
     from meshflow.views.nodes import CallCounts, NodeReport
     from meshflow.views.output import Line
+    from meshflow.views.replicas import Replication
     from meshflow.views.run import DagView, RunView, TaskView
 
 
@@ -253,6 +254,21 @@ def node_document(node: "NodeReport") -> Document:
         process_pids=None if status is None else list(status.children),
         refused_append_count=None if status is None else status.refused_append_count,
         store_error=None if status is None else status.store_error or None,
+    )
+
+
+def replication_document(replication: "Replication") -> Document:
+    """The replicas of the store."""
+    return document(
+        "replication",
+        None,
+        may_lose_host=replication.may_lose_host,
+        text=replication.text,
+        replicas=[
+            {"host": each.host, "address": each.address, "state": each.state.value, "has_vote": each.has_vote}
+            for each in replication.replicas
+        ],
+        unable=[{"host": host, "reason": reason} for host, reason in replication.unable],
     )
 
 

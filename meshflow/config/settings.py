@@ -110,6 +110,10 @@ class StoreSettings(Struct):
     auth_mechanism: str = ""
     connect_timeout: int = 0
     """Milliseconds to wait for a server, as in Lightflow; 0: the default of the store."""
+    copy: bool = True
+    """Whether this host may keep a replica after `meshflow store replicate`."""
+    copy_port: Annotated[int, _Rule(maximum=65535)] = 0
+    """The port of its server; 0: 27717, or another one if this is taken."""
 
 
 class RedisSettings(Struct):
@@ -383,6 +387,11 @@ def _integer(sourced: SourcedValue) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) and value >= 0 else None
 
 
+def _switch(sourced: SourcedValue) -> bool | None:
+    words = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
+    return words.get(str(sourced.value).strip().lower())
+
+
 def _seconds(sourced: SourcedValue) -> float | None:
     value = sourced.value
     if not isinstance(value, (str, int, float) if sourced.is_text else (int, float)) or isinstance(value, bool):
@@ -428,6 +437,7 @@ def _texts(sourced: SourcedValue) -> tuple[str, ...] | None:
 
 _READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     str: (_text, "text"),
+    bool: (_switch, "true or false"),
     int: (_integer, "a whole number from 0 on"),
     int | None: (_integer, "a whole number from 0 on"),
     Size: (_size, "a size with a unit, such as 60GB"),

@@ -8,9 +8,9 @@ to itself do not leave this module, but are processed by the same code as all ot
 import random
 from collections import deque
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, Unpack
 
-from meshflow.core.membership.membership import Membership
+from meshflow.core.membership.membership import MemberFields, Membership
 from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.definitions import Definitions
@@ -70,6 +70,7 @@ from meshflow.protocol.messages import (
     Work,
 )
 from meshflow.protocol.records import RunRecord, Value
+from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import CreateRun
 from meshflow.protocol.structs import replace
 
@@ -107,6 +108,9 @@ class Node:
         """The reason why the store does not answer, according to the shell; empty while it answers."""
         self.children: tuple[int, ...] = ()
         """The process ids of the task processes, according to the shell."""
+        self.replicas: tuple[Replica, ...] = ()
+        self.replica_problem = ""
+        """As in `NodeStatus`, according to the shell."""
         self._asks = PendingAsks()
         self._version = version
         self._started_at = now
@@ -135,9 +139,9 @@ class Node:
         """Join the mesh through the addresses in `seeds`. Without any, this node is the first."""
         return self._propagate(self.membership.join(seeds, now), now)
 
-    def host_renamed(self, host: str, store: str, now: float) -> list[Effect]:
-        """Set the new name of this node's host, and the new name of its store."""
-        return self._propagate(self.membership.update_self(now, host=host, store=store), now)
+    def update_self(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
+        """Change what this node says about its host and its store."""
+        return self._propagate(self.membership.update_self(now, **fields), now)
 
     def set_capacity(self, capacity: Capacity, now: float) -> list[Effect]:
         """This node has more than before, or less time. The others are told."""
@@ -200,6 +204,8 @@ class Node:
             self._runs.is_behind,
             self._callers.calls(now),
             self._worker.booked,
+            self.replicas,
+            self.replica_problem,
         )
 
     # --- input ---

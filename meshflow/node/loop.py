@@ -14,8 +14,10 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Unpack
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.core.membership.membership import MemberFields
 from meshflow.core.node import Node
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import SCHEDULES, is_calls, workflow_of
@@ -151,9 +153,9 @@ class NodeLoop:
                 "say why, or the log of the node there; it keeps trying"
             )
 
-    def host_renamed(self, host: str, store: str) -> None:
-        """Tell other nodes the new name of this host. By this name they know which nodes are on one host."""
-        self._perform(self.node.host_renamed(host, store, self._now()))
+    def update_self(self, **fields: Unpack[MemberFields]) -> None:
+        """Tell other nodes of changes of this node's host or store."""
+        self._perform(self.node.update_self(self._now(), **fields))
 
     def watch_resources(self, share: Share) -> None:
         """Follow the changes of the node's share, and the memory of its tasks. To be called once a second."""

@@ -41,16 +41,17 @@ from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.node.share import Share, ShareOptions
+from meshflow.node.store_locator import StoreLocator, StoreOptions
 from meshflow.node.watchers import Watchers
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
+from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.requests import ListNodes, RegisterNode
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
 from meshflow.store.base import Store
-from meshflow.store.open import open_store, store_name
 from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
@@ -119,6 +120,9 @@ class NodeOptions(Struct):
     key_file: str | None = None
     """The path of the key file; None: the key of this host's mesh."""
     store_url: str = ""
+    keeps_replica: bool = True
+    replica_port: int = 0
+    """These two are `store.copy` and `store.copy_port`."""
     mesh: str = "default"
     sys_path: tuple[str, ...] = ()
     """The folders with modules for tasks."""
@@ -165,8 +169,8 @@ def serve(options: NodeOptions) -> int:
         )
         options = replace(options, name=name, slots=slots, supervisor=replace(options.supervisor, umask=umask))
         folder = runtime_folder(options.mesh, os.environ).ready().parent
-        with closing(Share(options.share, name, folder, time.monotonic())) as share, ExitStack() as unused:
-            return asyncio.run(_serve(options, share, unused))
+        with closing(Share(options.share, name, folder, time.monotonic())) as share, ExitStack() as opened:
+            return asyncio.run(_serve(options, share, opened))
     finally:
         os.umask(umask)
 
@@ -197,43 +201,40 @@ def _limit_connections(settings: TransportSettings) -> TransportSettings:
     return replace(settings, max_connections=min(settings.max_connections, max(1, soft // 2)))
 
 
-async def _serve(options: NodeOptions, share: Share, unused: ExitStack) -> int:
-    """`unused` closes the store if the node does not start."""
+async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
+    """`opened` closes what is left of the store at the end."""
     loop = asyncio.get_running_loop()
     folder = runtime_folder(options.mesh, os.environ)
     ring = KeyRing(folder, state_path(options.mesh, os.environ), options.key_file or "")
     bind = parse_address(options.bind or "127.0.0.1", 0)
     ring.found.check_bind(resolve(bind))
     options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback else "lan"))
-    is_borrowing = bool(options.join) and not options.store_url
-    own = None if is_borrowing else unused.enter_context(closing(_open_own(options)))  # It reports problems now.
+    locator = _store_locator(options, ring)
+    opened.callback(locator.close)
+    own = locator.open_early()  # It reports problems now.
     drop_early_child()
     stored = () if own is None else _stored_addresses(own)
     local = [entry.address for entry in folder.peers()]
     # Names are resolved once, here. ZeroMQ would do it in the thread that serves every connection.
-    seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored)]
+    seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored, *locator.seeds)]
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
     resources = share.capacity.text(options.slots, loop.time())
-    member = _member(options, me, transport.address, resources, has_store=not is_borrowing)
+    member = replace(_member(options, me, transport.address, resources), **locator.member_fields())
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
 
-    def open_() -> Store:
-        if own is None:
-            return RemoteStore(
-                StoreCalls(lambda: ring.keys, limits, mesh=options.mesh), lambda: _holders(node, options.join)
-            )
-        unused.pop_all()
-        return own
+    def borrow() -> Store:
+        calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh)
+        return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds)))
 
     def storage(on_state: Callable[[str], None]) -> StoreThread:
-        return StoreThread(open_, loop, on_state)
+        return StoreThread(partial(locator.open, borrow), loop, locator.observe(on_state), locator.version)
 
     shelf = Shelf(
         options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
@@ -252,9 +253,9 @@ async def _serve(options: NodeOptions, share: Share, unused: ExitStack) -> int:
         registering = loop.create_task(_stay_registered(folder, node, moved, "" if local else options.key_file))
         await asyncio.sleep(0)
         await redis.start()
-        shell.pollers += [Collector().collect_if_due, redis.poll, partial(_follow_host, shell, options, moved)]
+        shell.pollers += [Collector().collect_if_due, redis.poll, partial(_follow_host, shell, locator, moved)]
         shell.pollers.append(partial(shell.watch_resources, share))
-        return await _until_stopped(shell, loop, options)
+        return await _until_stopped(shell, locator, options)
     finally:
         if registering is not None:
             registering.cancel()
@@ -290,7 +291,7 @@ def _redis_service(
         key_file=options.key_file or "",
         preset=options.preset,
         store_url=options.store_url,
-        is_borrowing=not member.has_store,
+        is_borrowing=not member.has_store or member.store.startswith(SET_PREFIX),
         host=host.host if redis.port else "",
         port=redis.port,
         password=redis.password,
@@ -302,14 +303,14 @@ def _redis_service(
     return RedisService(keeper, folder, member, members)
 
 
-def _embedded(options: NodeOptions) -> Path:
-    return state_path(options.mesh, os.environ) / "store.sqlite"
-
-
-def _open_own(options: NodeOptions) -> Store:
-    if options.store_url in ("", "embedded"):
-        state_folder(options.mesh, os.environ)
-    return open_store(options.store_url, _embedded(options), is_alone=options.is_alone)
+def _store_locator(options: NodeOptions, ring: KeyRing) -> StoreLocator:
+    is_joining, bind = bool(options.join), resolve(parse_address(options.bind or "127.0.0.1", 0)).host
+    own = StoreOptions(
+        options.store_url, is_joining, options.is_alone, options.keeps_replica, bind, options.replica_port
+    )
+    return StoreLocator(
+        own, state_path(options.mesh, os.environ), partial(state_folder, options.mesh, os.environ), ring
+    )
 
 
 def _stored_addresses(store: Store) -> list[str]:
@@ -319,7 +320,7 @@ def _stored_addresses(store: Store) -> list[str]:
     return [node.address for node in listed if isinstance(node, RegisterNode) and node.address]
 
 
-def _member(options: NodeOptions, me: NodeId, address: str, resources: str, *, has_store: bool) -> Member:
+def _member(options: NodeOptions, me: NodeId, address: str, resources: str) -> Member:
     return Member(
         id=me,
         address=address,
@@ -328,23 +329,23 @@ def _member(options: NodeOptions, me: NodeId, address: str, resources: str, *, h
         pid=os.getpid(),
         queues=options.queues,
         slots=options.slots,
-        store=store_name(options.store_url, _embedded(options)) if has_store else "",
-        has_store=has_store,
         mesh=options.mesh,
         build=BUILD,
         resources=resources,
     )
 
 
-def _follow_host(shell: NodeLoop, options: NodeOptions, moved: asyncio.Event) -> None:
-    """Adapt to changes of this host's name and address. A laptop gets new ones in each network. `moved` is set if the
-    address has changed."""
+def _follow_host(shell: NodeLoop, locator: StoreLocator, moved: asyncio.Event) -> None:
+    """Adapt to changes of the store, and of this host's name and address. A laptop gets new ones in each network.
+    `moved` is set if the address has changed."""
+    locator.poll(shell.node)
     me, host, address = shell.node.membership.me, socket.gethostname(), shell.transport.follow_address()
     if address != me.address:
         shell.node.membership.move(address, asyncio.get_running_loop().time())
         moved.set()
-    if host != me.host or address != me.address:
-        shell.host_renamed(host, store_name(options.store_url, _embedded(options)) if me.has_store else "")
+    fields = locator.member_fields() | {"host": host}
+    if address != me.address or replace(me, **fields) != me:
+        shell.update_self(**fields)
 
 
 def _holders(node: Node, join: Sequence[str]) -> list[str]:
@@ -371,8 +372,12 @@ async def _stay_registered(folder: RuntimeFolder, node: Node, moved: asyncio.Eve
         moved.clear()
 
 
-async def _until_stopped(shell: NodeLoop, loop: asyncio.AbstractEventLoop, options: NodeOptions) -> int:
-    forced = asyncio.Event()
+async def _until_stopped(shell: NodeLoop, locator: StoreLocator, options: NodeOptions) -> int:
+    loop, forced = asyncio.get_running_loop(), asyncio.Event()
+
+    async def drained() -> None:
+        await shell.stopped.wait()
+        await locator.hand_over(shell.node)
 
     def stop() -> None:
         if shell.node.is_draining:
@@ -396,7 +401,7 @@ async def _until_stopped(shell: NodeLoop, loop: asyncio.AbstractEventLoop, optio
         loop.add_signal_handler(signal.SIGHUP, hang_up)
     if options.on_ready is not None:
         options.on_ready(shell.node.membership.me)  # The receiver may send a signal at once, so this comes last.
-    waits = [loop.create_task(event.wait()) for event in (shell.stopped, forced)]
+    waits = [loop.create_task(drained()), loop.create_task(forced.wait())]
     _, unfinished = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     for wait in unfinished:
         wait.cancel()

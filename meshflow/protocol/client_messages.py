@@ -4,6 +4,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Batch
+from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import Answer, Request, WriteOutput
 from meshflow.protocol.structs import Struct, field, untag
 
@@ -101,6 +102,10 @@ class NodeStatus(Struct, tag=24):
     """The calls of the clients that report to this node."""
     booked: tuple[tuple[Attempt, str, bool], ...] = ()
     """The attempts with needs: what each has (`resources.py`), and whether it waits for others and lends its cpus."""
+    replicas: tuple[Replica, ...] = ()
+    """The replicas of the store, as the server that this node runs sees them."""
+    replica_problem: str = ""
+    """Why its host can keep no replica."""
 
 
 class Drain(Struct, tag=25):

@@ -3,6 +3,7 @@
 from enum import IntEnum
 
 from meshflow.ids import NodeId
+from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct
 
 
@@ -43,6 +44,9 @@ class Member(Struct, tag=46):
     """The runs that it can manage: see `version.BUILD`."""
     resources: str = ""
     """All that it has (`resources.py`), with the time that it has left. Empty: it gets no jobs with needs."""
+    store_generation: int = 0
+    """How often its store has moved (`store/location.py`); 0 also if that store has not answered it yet."""
+    replica: ReplicaOffer | None = None
 
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""

@@ -164,6 +164,17 @@ class CopyDocument(Struct, tag=116):
     source: RunId
 
 
+class CreateDocument(Struct, tag=141):
+    """Create the document of a workflow run, which need not have a record. A document that is there already is kept.
+    Answer: True, or Refused if a value cannot be stored."""
+
+    run: RunId
+    document: dict[str, object]
+    """As in `CreateRun`."""
+    tokens: tuple[str, ...] = ()
+    """Those of its latest extensions, from the oldest."""
+
+
 class GetField(Struct, tag=99):
     """Read a dotted key of a section (`meta` or `data`) of the document of the workflow run that `run` is or belongs
     to; an empty key is the whole section. Answer: `(True, value)`, `(False, None)` if the key is missing, or Refused if
@@ -312,6 +323,7 @@ Request = (
     | GetBlob
     | CopyBlob
     | CopyDocument
+    | CreateDocument
     | GetField
     | SetFields
     | ExtendField

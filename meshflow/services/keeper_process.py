@@ -37,6 +37,7 @@ from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.member import Member
 from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store
+from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
 from meshflow.store.open import open_store
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
@@ -119,11 +120,17 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
         save_s=options.save_s,
     )
 
+    def is_borrowing() -> bool:
+        if options.is_borrowing or not is_automatic(options.store_url):
+            return options.is_borrowing
+        location = read_location(state_path(options.mesh, os.environ))
+        return bool(location.generation) and not location.is_here
+
     def open_() -> Store:
-        if options.is_borrowing:
+        if is_borrowing():
             holders = (member.address for member in membership.alive() if member.has_store)
             return RemoteStore(StoreCalls(lambda: ring.keys), lambda: [*holders] or list(options.seeds))
-        return open_store(options.store_url, state_folder(options.mesh, os.environ) / "store.sqlite")
+        return open_store(options.store_url, state_folder(options.mesh, os.environ) / EMBEDDED_FILE)
 
     def on_state(problem: str) -> None:
         if problem:
@@ -134,7 +141,7 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     is_everywhere = options.host in ("0.0.0.0", "::")
     host = parse_address(transport.address).host if is_everywhere else options.host
     address = f"{host}:{options.port}" if options.host else ""
-    storage = StoreThread(open_, loop, on_state)
+    storage = StoreThread(open_, loop, on_state, is_borrowing)
     keeper = KeeperLoop(
         membership, Keeper(me, voter.name, address), settings, voter, transport, storage, ring, loop, options.copies
     )

@@ -12,7 +12,7 @@ Invariants:
 import itertools
 
 from meshflow.ids import RunId
-from meshflow.protocol.requests import CreateRun, ExtendField, GetField, Pickled, SetFields
+from meshflow.protocol.requests import CreateDocument, CreateRun, ExtendField, GetField, Pickled, SetFields
 from meshflow.store.rules import escape_surrogates
 from meshflow.store.values import LargeValueRef, Refusal, native
 
@@ -63,7 +63,7 @@ def values_to_add(request: ExtendField) -> tuple[Path, list[object]]:
     return path_of(request.key), [native(value, request.key) for value in request.values]
 
 
-def sections_to_create(request: CreateRun) -> dict[str, Tree] | None:
+def sections_to_create(request: CreateRun | CreateDocument) -> dict[str, Tree] | None:
     """`{section: tree}` of a new document; None if none is asked for.
 
     Raises:

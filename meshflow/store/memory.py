@@ -15,6 +15,7 @@ from meshflow.protocol.requests import (
     AskStop,
     CopyBlob,
     CopyDocument,
+    CreateDocument,
     CreateRun,
     CreateScheduled,
     ExtendField,
@@ -129,6 +130,8 @@ class MemoryStore:
                 return blob is not None and self._answer(PutBlob(run, key, blob))
             case CopyDocument(run, source):
                 return self._copy_document(run, source)
+            case CreateDocument():
+                return self._create_document(request)
             case GetField():
                 return self._get(request)
             case SetFields():
@@ -146,10 +149,7 @@ class MemoryStore:
             case PauseRun():
                 return self._pause(request)
             case RemoveDocument(run):
-                blobs, (low, high) = self._blobs.get(run, {}), VALUE_BLOBS
-                for name in [name for name in blobs if low <= name < high]:
-                    del blobs[name]
-                return self._documents.pop(run, None) is not None
+                return self._remove_document(run)
             case ReadOutput():
                 return self._read_output(request)
             case RegisterNode(node):
@@ -187,6 +187,17 @@ class MemoryStore:
         self._blobs.setdefault(workflow_of(record.run), {}).update(request.blobs)
         self._runs[record.run] = replace(record, arguments=arguments)
         return True
+
+    def _create_document(self, request: CreateDocument) -> bool:
+        document = _Document(sections_to_create(request) or {}, dict.fromkeys(request.tokens))
+        self._documents.setdefault(request.run, document)
+        return True
+
+    def _remove_document(self, run: RunId) -> bool:
+        blobs, (low, high) = self._blobs.get(run, {}), VALUE_BLOBS
+        for name in [name for name in blobs if low <= name < high]:
+            del blobs[name]
+        return self._documents.pop(run, None) is not None
 
     def _create_scheduled(self, request: CreateScheduled) -> bool:
         schedule = self._runs.get(request.schedule)

@@ -18,14 +18,17 @@ The database must not be sharded, because rule 2 needs a single sequence of writ
 import logging
 import secrets
 import threading
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 
+import bson
 import gridfs
 import pymongo
 from bson import ObjectId
 from bson.errors import BSONError
 from gridfs.errors import CorruptGridFile, NoFile
+from pymongo.client_session import ClientSession
 from pymongo.collection import Collection
 from pymongo.database import Database
 from pymongo.errors import (
@@ -44,8 +47,12 @@ from pymongo.write_concern import WriteConcern
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable, UsageError
 from meshflow.ids import RunId
-from meshflow.protocol.requests import Answer, Request
+from meshflow.protocol.requests import Answer, CreateDocument, Request
+from meshflow.protocol.structs import Struct
 from meshflow.store.document import new_section
+from meshflow.store.export import Item
+from meshflow.store.mongo_encoding import encode_tree
+from meshflow.store.mongo_export import MongoExport
 from meshflow.store.mongo_requests import MongoRequests
 from meshflow.store.mongo_table import TOUCH, Bson
 from meshflow.store.mongo_url import DEFAULT_DATABASE, options_of, redacted_url
@@ -74,6 +81,12 @@ _INDEXES: dict[str, Sequence[Sequence[tuple[str, int]]]] = {
 }
 _TABLES = ("runs", "log", "blobs", "output", "workflow-data", "nodes", "removals")
 
+_FENCES = "fences"
+
+_MAX_DOCUMENT_BYTES = 16 * 1024 * 1024 - 1024
+"""MongoDB's limit, less the room for the id and the time of a document."""
+_LONGEST_FILE_ID = "x" * 50
+
 _FILE_BATCH = 100
 
 _INDEXES_S = 1.0
@@ -87,17 +100,40 @@ _TRANSIENT = (6, 7, 50, 64, 89, 91, 100, 112, 134, 189, 262, 9001, 10058, 10107,
 temporary."""
 
 
+class Fence(Struct):
+    """The note that the content of a store is being moved to another one, or has been."""
+
+    mover: str
+    reason: str
+
+
+def check_fits(item: Item) -> None:
+    """Raises:
+    StoreRefusal: MongoDB cannot keep this item of an export.
+    """
+    if not isinstance(item, CreateDocument):
+        return
+    size_bytes = len(bson.encode(encode_tree({**item.document, "tokens": [*item.tokens]}, lambda _: _LONGEST_FILE_ID)))
+    if size_bytes > _MAX_DOCUMENT_BYTES:
+        raise StoreRefusal(
+            f"the data of run {item.run} have {size_bytes / 1e6:.0f} MB in small values, and MongoDB keeps 16 MB for "
+            "a run; nothing was changed; remove that run with `meshflow gc`, or stay with the embedded store"
+        )
+
+
 class MongoStore:
     """Performs requests on a MongoDB database. It connects with the first batch, and again when necessary. `database`
     takes precedence over the database in the URL. `options` are options of pymongo, and take precedence, too.
+    `is_movable`: the store may get a `Fence`.
 
     Raises:
         UsageError: the URL or an option is invalid.
         StoreUnavailable: the hosts of a mongodb+srv URL cannot be looked up.
     """
 
-    def __init__(self, url: str, *, database: str | None = None, **options: Any) -> None:
+    def __init__(self, url: str, *, database: str | None = None, is_movable: bool = False, **options: Any) -> None:
         self._name = redacted_url(url, database)
+        self._is_movable = is_movable
         given = options_of(url)
         defaults = {name: value for name, value in _OPTIONS.items() if name.lower() not in given}
         try:
@@ -129,18 +165,41 @@ class MongoStore:
             StoreUnavailable: MongoDB cannot be reached, or has no majority.
             StoreError: the login failed, or MongoDB refuses a request.
         """
-        try:
+        with self._translated_errors():
             self._prepare()
-            return self._requests.perform(requests)
-        except PyMongoError as problem:
-            raise self._error(problem) from problem
-        except (BSONError, UnicodeError, OverflowError) as problem:
-            raise StoreRefusal(f"{self._name} cannot save these data: {problem}") from problem
-        except PeerError as problem:
-            raise StoreRefusal(
-                f"{self._name} contains data that cannot be read ({problem}); it was written by a later "
-                "MeshFlow, or is damaged; upgrade, or restore it from a backup"
-            ) from problem
+            answers = self._requests.perform(requests)
+            if self._is_movable and (fence := self.fence()):
+                raise StoreUnavailable(fence.reason)
+            return answers
+
+    def export(self) -> Iterator[Item]:
+        """The whole store (`mongo_export.py`). Raises as `perform`."""
+        with self._translated_errors():
+            has_snapshots = "setName" in self._client.admin.command("hello")
+            with self._client.start_session(snapshot=True) if has_snapshots else nullcontext() as session:
+                tables = {name: _Collection(self._database[name], session) for name in _TABLES}
+                requests = MongoRequests(tables, _GridFiles(self._database, session), _document_id)
+                yield from MongoExport(tables, requests).items(is_snapshot=has_snapshots)
+
+    def fence(self) -> Fence | None:
+        """What keeps a movable store from answering; None: nothing. Raises as `perform`."""
+        with self._translated_errors():
+            doc = self._database[_FENCES].find_one()
+        return None if doc is None else Fence(doc["mover"], doc["reason"])
+
+    def set_fence(self, fence: Fence) -> bool:
+        """From now on, answer no batch. A batch is answered only if there is no fence after its last write, so an
+        export has all that was answered. False: another mover has set one. Raises as `perform`."""
+        with self._translated_errors(), suppress(DuplicateKeyError):
+            own = {"_id": "fence", "mover": fence.mover}
+            self._database[_FENCES].update_one(own, {"$set": {"reason": fence.reason}, **TOUCH}, upsert=True)
+            return True
+        return False
+
+    def remove_fence(self, mover: str) -> None:
+        """Remove the fence of this mover. Raises as `perform`."""
+        with self._translated_errors():
+            self._database[_FENCES].delete_one({"mover": mover})
 
     def close(self) -> None:
         """Close the connections."""
@@ -187,6 +246,20 @@ class MongoStore:
             raise self._error(problem) from problem
 
     # --- parts ---
+
+    @contextmanager
+    def _translated_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except PyMongoError as problem:
+            raise self._error(problem) from problem
+        except (BSONError, UnicodeError, OverflowError) as problem:
+            raise StoreRefusal(f"{self._name} cannot save these data: {problem}") from problem
+        except PeerError as problem:
+            raise StoreRefusal(
+                f"{self._name} contains data that cannot be read ({problem}); it was written by a later "
+                "MeshFlow, or is damaged; upgrade, or restore it from a backup"
+            ) from problem
 
     def _prepare(self) -> None:
         if not self._is_prepared:
@@ -263,8 +336,9 @@ def _projection(names: Sequence[str]) -> dict[str, int]:
 class _Collection:
     """A collection of MongoDB as a `Table`."""
 
-    def __init__(self, collection: Collection[Bson]) -> None:
+    def __init__(self, collection: Collection[Bson], snapshot: ClientSession | None = None) -> None:
         self._collection = collection
+        self._snapshot = snapshot
 
     def insert(self, doc: Bson) -> bool:
         try:
@@ -328,13 +402,13 @@ class _Collection:
             raise
 
     def read(self, query: Bson, fields: Sequence[str] = ()) -> Bson | None:
-        return self._collection.find_one(query, _projection(fields))
+        return self._collection.find_one(query, _projection(fields), session=self._snapshot)
 
     def find(
         self, query: Bson, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None
     ) -> Generator[Bson, None, None]:
         projection = None if fields is None else _projection(fields)
-        with self._collection.find(query, projection, sort=list(sort) or None, limit=limit) as cursor:
+        with self._collection.find(query, projection, 0, limit, sort=[*sort] or None, session=self._snapshot) as cursor:
             yield from cursor
 
     def remove(self, query: Bson) -> int:
@@ -344,7 +418,8 @@ class _Collection:
 class _GridFiles:
     """GridFS as `Files`. Files have the tag `workflow_id`, as in Lightflow."""
 
-    def __init__(self, database: Database[Bson]) -> None:
+    def __init__(self, database: Database[Bson], snapshot: ClientSession | None = None) -> None:
+        self._snapshot = snapshot
         self._files, self._chunks = database["fs.files"], database["fs.chunks"]
         self._grid = gridfs.GridFS(database)
 
@@ -356,7 +431,7 @@ class _GridFiles:
 
     def get(self, reference: object) -> bytes | None:
         try:
-            return self._grid.get(reference).read()
+            return self._grid.get(reference, self._snapshot).read()
         except (NoFile, CorruptGridFile):  # The second error means that the file is being removed.
             return None
 

@@ -10,8 +10,9 @@ from typing import Any, TypeVar
 
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.requests import CopyDocument, ExtendField, GetField, Pickled, SetFields
+from meshflow.protocol.requests import CopyDocument, CreateDocument, ExtendField, GetField, Pickled, SetFields
 from meshflow.store.document import (
+    SECTIONS,
     Path,
     Tree,
     extend,
@@ -47,8 +48,8 @@ class MongoDocuments:
         self._files = files
         self._id = document_id
 
-    def create(self, run: RunId, sections: dict[str, Tree]) -> None:
-        """Create a document, unless there is one.
+    def create(self, run: RunId, sections: dict[str, Tree], tokens: Sequence[str] = ()) -> bool:
+        """Create a document, unless there is one. Returns True.
 
         Raises:
             Refusal: it is too large, or the run cannot have one.
@@ -56,7 +57,25 @@ class MongoDocuments:
         document_id = self._id(run)
         if document_id is None:
             raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
-        self._with_files(run, sections, lambda doc: self._table.insert({"_id": document_id, **doc}) or None)
+        head = {"_id": document_id, "tokens": [*tokens]} if tokens else {"_id": document_id}
+        self._with_files(run, sections, lambda doc: self._table.insert(head | doc) or None)
+        return True
+
+    def export(self, run: RunId) -> CreateDocument | None:
+        """A whole document; None if there is none.
+
+        Raises:
+            StoreUnavailable: its large values are replaced all the time, or are missing.
+        """
+        for _ in range(_MAX_ATTEMPTS):
+            doc = self._table.read({"_id": self._id(run)}, [*SECTIONS, "tokens"])
+            if doc is None:
+                return None
+            missing: list[object] = []
+            sections = {name: self._load_large_values(self._section(doc, name), missing) for name in SECTIONS}
+            if not missing:
+                return CreateDocument(run, sections, tuple(doc.get("tokens", ())))
+        raise StoreUnavailable(f"the document of run {run!r} cannot be read: its file {missing[0]} is missing")
 
     def get(self, request: GetField) -> tuple[bool, object]:
         """Answer GetField.

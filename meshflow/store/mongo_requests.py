@@ -28,6 +28,7 @@ from meshflow.protocol.requests import (
     AskStop,
     CopyBlob,
     CopyDocument,
+    CreateDocument,
     CreateRun,
     CreateScheduled,
     ExtendField,
@@ -124,6 +125,8 @@ class MongoRequests:
                 return blob is not None and self._put_blob(run, key, blob)
             case CopyDocument():
                 return self.documents.copy(request)
+            case CreateDocument(run, tokens=tokens):
+                return self.documents.create(run, sections_to_create(request) or {}, tokens)
             case GetField():
                 return self.documents.get(request)
             case SetFields():
@@ -285,7 +288,7 @@ class MongoRequests:
         size_bytes = 0
         with closing(self._log.find({"_id": {"$gte": since, "$lt": end}}, [("_id", 1)])) as docs:
             for doc in docs:
-                data = self._data_of(doc)
+                data = self.data_of(doc)
                 found.append(wire.decode(Batch, data))
                 size_bytes += len(data)
                 if size_bytes >= request.max_bytes:
@@ -296,7 +299,7 @@ class MongoRequests:
 
     def _get_blob(self, run: RunId, key: str) -> bytes | None:
         doc = self._blobs.read({"_id": {"run": run, "key": key}}, ["data", "file"])
-        return None if doc is None else self._data_of(doc)
+        return None if doc is None else self.data_of(doc)
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
@@ -334,7 +337,7 @@ class MongoRequests:
         return tuple(sorted(found, key=order_of_output))
 
     def _chunk(self, doc: Bson) -> WriteOutput:
-        key, data = doc["_id"], self._data_of(doc)
+        key, data = doc["_id"], self.data_of(doc)
         return WriteOutput(
             key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, doc["at"]
         )
@@ -344,7 +347,8 @@ class MongoRequests:
         body: Bson = {"data": data} if len(data) <= _INLINE_BYTES else {"file": self._files.put(run, kind, data)}
         return {"bytes": len(data), **body}
 
-    def _data_of(self, doc: Bson) -> bytes:
+    def data_of(self, doc: Bson) -> bytes:
+        """The bytes of a log entry, blob or output. Raises StoreError if their file is missing."""
         if "data" in doc:
             return bytes(doc["data"])
         data = self._files.get(doc["file"])

@@ -32,7 +32,7 @@ def open_store(url: str, embedded: Path | None = None, *, is_alone: bool = False
             up.
     """
     url = url.strip()  # The URL may come from a file, and end with a line end.
-    if url.startswith(_MONGO):
+    if is_mongo(url):
         from meshflow.store.mongo import MongoStore  # Importing pymongo takes a third of a second.
 
         return MongoStore(url)
@@ -40,7 +40,7 @@ def open_store(url: str, embedded: Path | None = None, *, is_alone: bool = False
         from meshflow.store.memory import MemoryStore
 
         return MemoryStore()
-    path = _sqlite_path(url, embedded)
+    path = sqlite_path(url, embedded)
     if url in ("", "embedded") and path != embedded and not path.exists():
         log_problem(
             f"this host begins an empty store, {path}: other hosts have theirs in the same folder and cannot share "
@@ -63,14 +63,20 @@ def store_name(url: str, embedded: Path | None = None) -> str:
         UsageError: `url` does not name a store.
     """
     url = url.strip()
-    if url.startswith(_MONGO):
+    if is_mongo(url):
         return mongo_url.store_name(url)
     if url == "memory:":
         return url
-    return f"{_SQLITE}{socket.gethostname()}{_sqlite_path(url, embedded)}"
+    return f"{_SQLITE}{socket.gethostname()}{sqlite_path(url, embedded)}"
 
 
-def _sqlite_path(url: str, embedded: Path | None) -> Path:
+def is_mongo(url: str) -> bool:
+    """Whether the URL names a MongoDB."""
+    return url.startswith(_MONGO)
+
+
+def sqlite_path(url: str, embedded: Path | None) -> Path:
+    """The file that a URL names. Raises as `store_name`."""
     if url in ("", "embedded"):
         if embedded is None:
             raise UsageError("the path of this host's embedded store is unknown; set it as `store.url`")

@@ -24,6 +24,7 @@ from meshflow.protocol.requests import (
     AskStop,
     CopyBlob,
     CopyDocument,
+    CreateDocument,
     CreateRun,
     CreateScheduled,
     ExtendField,
@@ -228,6 +229,8 @@ class _Session:
                 return self._copy_blob(request)
             case CopyDocument():
                 return self._documents.copy(request)
+            case CreateDocument(run, tokens=tokens):
+                return self._documents.create(run, sections_to_create(request) or {}, tokens)
             case GetField():
                 return self._documents.get(request)
             case SetFields():
@@ -296,7 +299,7 @@ class _Session:
 
     def _records(self, condition: str, parameters: Sequence[object]) -> tuple[RunRecord, ...]:
         rows = self._select(f"SELECT created, {', '.join(PROGRESS)} FROM runs {condition}", *parameters)
-        return tuple(_record(*row) for row in rows)
+        return tuple(record_of(*row) for row in rows)
 
     def _list(self, request: ListRuns) -> tuple[RunRecord, ...]:
         conditions: list[str] = []
@@ -445,7 +448,8 @@ def _row(record: RunRecord) -> list[object]:
     return [texts[name] if name in texts else getattr(record, name) for name in _COLUMNS]
 
 
-def _record(created: bytes, *progress: Any) -> RunRecord:
+def record_of(created: bytes, *progress: Any) -> RunRecord:
+    """The record in a row of `runs`."""
     changes = dict(zip(PROGRESS, progress, strict=True))
     try:
         changes["state"], changes["stop"] = State(changes["state"]), Stop(changes["stop"])

@@ -8,13 +8,15 @@ references to large values.
 """
 
 import sqlite3
+from collections.abc import Sequence
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
-from meshflow.protocol.requests import CopyDocument, ExtendField, GetField, Pickled, SetFields
+from meshflow.protocol.requests import CopyDocument, CreateDocument, ExtendField, GetField, Pickled, SetFields
 from meshflow.protocol.structs import Struct
 from meshflow.store.document import (
+    SECTIONS,
     Tree,
     assign,
     extend,
@@ -49,13 +51,23 @@ class SqliteDocuments:
         self._connection = connection
         self._fields: dict[tuple[RunId, str, str], _Field] = {}
 
-    def create(self, run: RunId, sections: dict[str, Tree]) -> None:
-        """Create a document, unless there is one."""
+    def create(self, run: RunId, sections: dict[str, Tree], tokens: Sequence[str] = ()) -> bool:
+        """Create a document, unless there is one. Returns True."""
         cursor = self._connection.execute("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", (run,))
         if cursor.rowcount:
             for section, tree in sections.items():
                 for key, value in tree.items():
                     self._fields[run, section, key] = _Field({key: value}, {}, is_changed=True)
+            for token in tokens:
+                self._record_token(run, token)
+        return True
+
+    def export(self, run: RunId) -> CreateDocument:
+        """An existing document as it was committed."""
+        sections = {section: self._load_large_values(self._section(run, section)) for section in SECTIONS}
+        self.clear_cache()
+        tokens = self._select("SELECT token FROM tokens WHERE run = ? ORDER BY number", run)
+        return CreateDocument(run, sections, tuple(str(token) for (token,) in tokens))
 
     def get(self, request: GetField) -> tuple[bool, object]:
         """Answer GetField.

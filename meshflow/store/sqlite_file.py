@@ -62,6 +62,9 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
 )
 """The statements that convert each version of the schema to the next one. A released migration is never changed."""
 
+MOVED_VERSION = 1_000_000
+"""The version of a file that was closed for good (`sqlite_move.py`)."""
+
 _MIN_SQLITE_VERSION = 3, 24
 """The first version of SQLite with `ON CONFLICT (...) DO UPDATE`. Versions before 3.35 need the columns."""
 
@@ -166,6 +169,8 @@ def _version_of(connection: sqlite3.Connection, path: Path, known: int) -> int:
         raise StoreError(
             f"{path} is a database of another program; give the path of a MeshFlow store, or of a new file"
         )
+    if version == MOVED_VERSION:
+        raise StoreUnavailable(f"the store {path} has moved to other hosts; nodes without a `store.url` follow it")
     if version > known:
         raise StoreError(
             f"the store {path} has schema {version}, made by a later MeshFlow; this one knows schemas up to {known}; "

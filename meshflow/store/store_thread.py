@@ -95,12 +95,17 @@ def _answers(store: Store, group: Sequence[_Submission]) -> list[list[Answer]]:
 class StoreThread:
     """Sends requests to a store without blocking the loop. `open_store` is called in the store's thread, at the start
     and after problems. `on_state` gets the reason when the store stops answering, and an empty text when it answers
-    again."""
+    again. The store is opened anew when the result of `version` has changed."""
 
     def __init__(
-        self, open_store: Callable[[], Store], loop: asyncio.AbstractEventLoop, on_state: Callable[[str], None]
+        self,
+        open_store: Callable[[], Store],
+        loop: asyncio.AbstractEventLoop,
+        on_state: Callable[[str], None],
+        version: Callable[[], object] = tuple,
     ) -> None:
         self._open_store = open_store
+        self._version, self._opened_version = version, version()
         self._loop = loop
         self._on_state = on_state
         self._queue: deque[_Submission] = deque()
@@ -189,6 +194,10 @@ class StoreThread:
     def _commit(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
         """Perform a group of requests. Returns the ones without an answer, and the reason."""
         try:
+            if self._finish is None and (version := self._version()) != self._opened_version:
+                self._opened_version, outdated, self._store = version, self._store, None
+                if outdated is not None:
+                    outdated.close()
             if self._store is None:
                 self._store = self._open_store()
             finish, self._finish = self._finish or partial(_answers, self._store, group), None
@@ -240,7 +249,8 @@ class StoreThread:
 
     def _begin(self) -> None:
         """Send the next group to an idle store process, or else wake the thread. The caller holds `_has_work`."""
-        if self._is_idle and self._queue and not self._in_flight and isinstance(self._store, StoreProcess):
+        is_ready = self._is_idle and self._queue and not self._in_flight
+        if is_ready and isinstance(self._store, StoreProcess) and self._version() == self._opened_version:
             self._socket, self._finish = self._store.begin([(each.requests, each.then) for each in self._take_group()])
             if self._socket is not None and self._watched is None:
                 self._watched = self._socket.fileno()

@@ -10,6 +10,7 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
 from meshflow.protocol.structs import Struct
+from meshflow.views.replicas import Replication, replication_of
 
 _MAX_SKEW_S = 5.0
 """Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
@@ -98,7 +99,7 @@ def find_problems(
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
     return [
         *_unserved_queues(living, waiting_by_queue(reports, open_jobs)),
-        *_store_hosts(living),
+        *(_several_stores(living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
         *node_problems(reports),
@@ -154,7 +155,7 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[
     ]
 
 
-def _store_hosts(living: Sequence[Member]) -> list[Problem]:
+def _several_stores(living: Sequence[Member]) -> list[Problem]:
     stores = sorted({member.store for member in living if member.has_store and member.store})
     if len(stores) > 1:
         return [
@@ -164,6 +165,12 @@ def _store_hosts(living: Sequence[Member]) -> list[Problem]:
                 "give all of them the same store.url",
             )
         ]
+    return []
+
+
+def _store_hosts(living: Sequence[Member], replication: Replication | None) -> list[Problem]:
+    if replication is not None:
+        return [] if replication.may_lose_host else [Problem(replication.code, replication.text, replication.fix)]
     store_hosts = sorted({member.host for member in living if member.has_store})
     others = sorted({member.host for member in living if not member.has_store} - set(store_hosts))
     if not others:
@@ -173,9 +180,14 @@ def _store_hosts(living: Sequence[Member]) -> list[Problem]:
         Problem(
             "one_store_host",
             f"{subject} the embedded store of this mesh for {', '.join(others)} too; runs pause while it is down",
-            "a MongoDB replica set has no such host: store.url",
+            f"on {store_hosts[0] if store_hosts else 'that host'}: meshflow store replicate",
         )
     ]
+
+
+def replication_in(reports: Sequence[NodeReport]) -> Replication | None:
+    """The state of the replicas of the store; None: it has none."""
+    return replication_of([report.status for report in reports if report.status is not None])
 
 
 def _store_unavailable(problem: str) -> Problem:

@@ -20,6 +20,7 @@ from meshflow.client.documents import (
     node_document,
     reason_document,
     redacted_arguments,
+    replication_document,
     run_document,
     summary_document,
     task_document,
@@ -33,7 +34,7 @@ from meshflow.protocol.records import RunRecord, State, Usage
 from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, wait_reasons
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
-from meshflow.views.nodes import call_counts, find_problems, waiting_by_queue
+from meshflow.views.nodes import call_counts, find_problems, replication_in, waiting_by_queue
 from meshflow.views.timeline import Span, bars, lanes
 from meshflow.web.sources import sources
 from meshflow.web.views import CachedRun, ViewCache
@@ -101,6 +102,7 @@ def mesh(context: QueryContext, request: QueryRequest) -> Document:
         nodes=listing("nodes", nodes),
         calls=listing("calls", map(calls_document, call_counts(reports))),
         open_runs=sum(job.parent is None for job in jobs),
+        replication=(replication := replication_in(reports)) and replication_document(replication),
         waiting=waiting_by_queue(reports, jobs),
         warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
     )

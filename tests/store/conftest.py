@@ -1,6 +1,8 @@
 """What the store tests share."""
 
 import itertools
+import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,6 +10,8 @@ import pymongo.common
 import pytest
 
 from meshflow.store.sqlite import SqliteStore
+from tests.skips import needs
+from tests.store.mongod import run_command, running_mongod
 from tests.store.mongod_standin import MongodStandIn
 
 
@@ -22,6 +26,19 @@ def mongod() -> Iterator[MongodStandIn]:
     yield server
     server.stop()
     pymongo.common.MIN_HEARTBEAT_INTERVAL = interval
+
+
+@pytest.fixture(scope="session")
+def server_uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A real server: the one that MESHFLOW_TEST_MONGODB_URI names, or one that runs as long as the tests do."""
+    if uri := os.environ.get("MESHFLOW_TEST_MONGODB_URI"):
+        yield uri
+        return
+    if not shutil.which("mongod"):
+        pytest.skip(needs("mongod"))
+    with running_mongod(tmp_path_factory.mktemp("mongod")) as (port, _):
+        run_command(port, "ping")
+        yield f"mongodb://127.0.0.1:{port}"
 
 
 _numbers = itertools.count()

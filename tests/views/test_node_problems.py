@@ -57,7 +57,7 @@ def test_node_that_lacks_features_is_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, build=1)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
-    assert re.match(r"node alice has MeshFlow \S+, which lacks features of other nodes", trouble.text)
+    assert re.match(r"node bob has MeshFlow \S+, which lacks features of other nodes", trouble.text)
 
 
 def test_large_clock_skew_is_reported(mesh: FakeMesh) -> None:

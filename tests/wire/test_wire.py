@@ -229,7 +229,7 @@ def test_enums_travel_as_their_values() -> None:
     assert wire.encode(RunEnded(State.FAILED)) == msgpack.packb([66, ["failed", ""]])
     assert (
         wire.encode(Member(NodeId("n"), "a", 0, Status.LEFT))[:11]
-        == msgpack.packb([46, ["n", "a", 0, 3] + [0] * 12])[:11]
+        == msgpack.packb([46, ["n", "a", 0, 3] + [0] * 14])[:11]
     )
 
 

@@ -10,7 +10,7 @@ import click
 
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.listings import node_table, run_table, show_reason
+from meshflow.cli.listings import node_table, replica_table, run_table, show_reason
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
 from meshflow.client.documents import (
     calls_document,
@@ -18,6 +18,7 @@ from meshflow.client.documents import (
     listing,
     node_document,
     redacted_arguments,
+    replication_document,
     run_document,
     summary_document,
 )
@@ -68,7 +69,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
-    from meshflow.views.nodes import find_problems, waiting_by_queue
+    from meshflow.views.nodes import find_problems, replication_in, waiting_by_queue
 
     reports = client.nodes()
     open_jobs, open_runs, ended = [], [], []
@@ -83,7 +84,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         store_error = store_error_of(reports, problem)
     problems = find_problems(reports, open_jobs, store_error)
     records, calls, node_name = open_runs + ended, call_counts(reports), client.mesh.node_name
-    summaries = Summaries(client).of_records(records, reports)
+    summaries, replication = Summaries(client).of_records(records, reports), replication_in(reports)
     if output == "json":
         print_json(
             document(
@@ -93,6 +94,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
                 nodes=listing("nodes", map(node_document, reports)),
                 runs=listing("runs", [run_document(each, node_name, summaries[each.run]) for each in records]),
                 calls=listing("calls", map(calls_document, calls)),
+                replication=replication and replication_document(replication),
                 waiting=waiting_by_queue(reports, open_jobs),
                 warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
             )
@@ -106,6 +108,8 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         f"{'runs pause' if store_error else f'{len(open_runs)} runs open'}\n"
     )
     node_table(reports)
+    if replication is not None:
+        replica_table(replication)
     if calls:
         click.echo()
         rows = [[each.function, each.queue, str(each.running), str(each.waiting)] for each in calls]

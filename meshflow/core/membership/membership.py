@@ -50,6 +50,7 @@ from meshflow.protocol.messages import (
     Sync,
     Verdict,
 )
+from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import replace
 
 MAX_SEEDS = 64
@@ -85,6 +86,8 @@ class MemberFields(TypedDict, total=False):
     slots: int
     store: str
     has_store: bool
+    store_generation: int
+    replica: ReplicaOffer | None
     is_draining: bool
     resources: str
 

@@ -56,6 +56,8 @@ def is_acceptable(record: Member) -> bool:
 def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
+    if record.replica is not None:
+        texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     return sum(map(len, texts)) + len(record.queues) + len(record.resources)
 
 

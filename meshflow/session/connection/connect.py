@@ -73,17 +73,20 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
 
 
 def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -> "Store | None":
-    """The store that a node started here would use. None: the store belongs to another host, or it does not exist yet
-    and `create` is false."""
+    """The store that a node started here would use. None: the store belongs to another host or is replicated, or it
+    does not exist yet and `create` is false."""
     from meshflow.config.config import store_url
     from meshflow.network.folder import state_folder
+    from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
     from meshflow.store.open import open_store
 
     settings = config.settings
     url = store_url(settings.store)
     if settings.mesh.connect or (settings.mesh.join and not url):
         return None
-    embedded = state_path(settings.mesh.name, environ) / "store.sqlite"
+    embedded = state_path(settings.mesh.name, environ) / EMBEDDED_FILE
+    if is_automatic(url) and (location := read_location(embedded.parent)).generation and not location.is_here:
+        return None
     if not url and not embedded.exists():
         if not create:
             return None

@@ -1,0 +1,103 @@
+"""`meshflow store`: backups of the store, and its replicas."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from meshflow.cli.base import SETTINGS, Command, echo, hint, load_config, mesh_options
+
+if TYPE_CHECKING:
+    from meshflow.client.store_admin import StoreAdmin
+
+_FILE = click.argument("file", type=click.Path(path_type=Path, readable=False))
+_URL = click.option("--store", "url", default="", metavar="URL", help="mongodb://... or a file.  [default: the mesh's]")
+
+
+@click.group("store", context_settings=SETTINGS)
+def store() -> None:
+    """Back up the store with all runs, or keep it on up to three hosts."""
+
+
+@store.command("backup", cls=Command)
+@_FILE
+@_URL
+@mesh_options
+def backup(file: Path, url: str) -> None:
+    """Write all of the store to FILE. Runs continue.
+
+    The backup has runs, results, output, schedules, registered workflows and the cache, but not the files on volumes.
+    """
+    from meshflow.client.documents import size
+
+    run_count = _admin(url).backup(file := file.expanduser())
+    echo(f"{file}: {_runs(run_count)}, {size(file.stat().st_size)}")
+
+
+@store.command("restore", cls=Command)
+@_FILE
+@_URL
+@mesh_options
+def restore(file: Path, url: str) -> None:
+    """Add the content of the backup FILE to the store, of whichever kind. Runs continue.
+
+    What the store has already is not changed. Runs that were open continue, and schedules start. A damaged FILE is
+    refused before anything changes. If the command is interrupted, repeat it.
+    """
+    imported = _admin(url).restore(file.expanduser())
+    present = f"; {imported.present_count} more were there already" if imported.present_count else ""
+    echo(f"restored {_runs(imported.added_count)}{present}")
+
+
+@store.command("replicate", cls=Command)
+@mesh_options
+def replicate() -> None:
+    """Keep the store on up to three hosts from now on, so that any one may be lost.
+
+    Type this once, on the host with the embedded store. Each host that is to keep a replica needs mongod. Runs pause
+    while the store is copied.
+    """
+    admin = _admin()
+    if admin.is_replicated:
+        echo("the store is replicated already; meshflow status shows where")
+        return
+    run_count = admin.replicate(hint)
+    follows = "other hosts with mongod now get replicas" if admin.await_nodes() else "start a node on this host"
+    echo(f"the store is replicated, with {_runs(run_count)}")
+    hint(f"{follows}; meshflow status says when a host may be lost")
+
+
+@store.command("embed", cls=Command)
+@mesh_options
+def embed() -> None:
+    """Move a replicated store into the embedded store of this host. Runs pause while it is copied."""
+    admin = _admin()
+    if not admin.is_replicated:
+        echo("the store is not replicated")
+        return
+    run_count = admin.embed(hint)
+    if not admin.await_nodes():
+        hint("start a node on this host; runs pause until then")
+    echo(f"the store is embedded on this host, with {_runs(run_count)}")
+
+
+@store.command("lead", cls=Command)
+@click.option("--accept-loss", is_flag=True, help="Also if the lost hosts may have had the last writes.")
+@mesh_options
+def lead(accept_loss: bool) -> None:
+    """Let the replica of this host go on alone, after the others were lost.
+
+    With two hosts, nothing is lost. The others catch up if they come back.
+    """
+    _admin().lead(accepts_loss=accept_loss)
+    echo("the store goes on")
+
+
+def _admin(url: str = "") -> "StoreAdmin":
+    from meshflow.client.store_admin import StoreAdmin
+
+    return StoreAdmin(load_config(), url)
+
+
+def _runs(count: int) -> str:
+    return f"{count} run{'' if count == 1 else 's'}"

@@ -1,0 +1,278 @@
+"""Looks after the replica of this host, in a thread of a node: runs its server, and beside the primary repairs the set.
+
+The decisions are those of `core/replicas.py`. Of several nodes on a host, the one with the lock of the folder does it.
+
+Invariants:
+1. The server of an empty folder starts only after the primary has admitted its id. So it never votes in the place of
+   a replica whose data are lost.
+2. A replica is given up only while another one is primary.
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from meshflow.core import replicas as rules
+from meshflow.core.replicas import Candidate
+from meshflow.errors import MeshflowError, StoreUnavailable, UsageError
+from meshflow.event_log import log_problem
+from meshflow.network.address import Address
+from meshflow.network.mesh_key import MeshKey
+from meshflow.protocol.member import Member
+from meshflow.protocol.replicas import Replica, ReplicaOffer, ReplicaState
+from meshflow.protocol.structs import replace
+from meshflow.replication.admin import Admin, SetView
+from meshflow.replication.certificates import certificates
+from meshflow.replication.folder import Identity, ReplicaFolder
+from meshflow.replication.mongod import PORT, Server, find_program, free_port
+from meshflow.replication.moves import undo_broken_move
+from meshflow.store.location import Location
+
+_LOG = logging.getLogger("meshflow.node")
+
+_ROUND_S = 0.5
+
+_SEARCH_S = 30.0
+"""The pause between two searches for a missing `mongod`."""
+
+_MAX_FAILURES = 3
+"""A replica whose server ends this often in a row before it answers is damaged."""
+
+_RESTART_S = 15.0
+"""The time between the restarts of two servers after a key was revoked, which end the connections made with it."""
+
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class Situation(NamedTuple):
+    """What the node knows."""
+
+    location: Location
+    members: Sequence[Member]
+    keys: tuple[MeshKey, ...]
+    is_store_failing: bool = False
+    is_leaving: bool = False
+
+
+class ReplicaManager:
+    """The thread. The node sets `situation`, and reads the other attributes. `create_state` makes the state
+    folder. The server listens at `place`; port 0: any. `is_wanted` False: the host keeps no replica."""
+
+    def __init__(
+        self, state: Path, create_state: Callable[[], Path], situation: Situation, place: Address, *, is_wanted: bool
+    ) -> None:
+        self.situation = situation
+        self.offer: ReplicaOffer | None = None
+        self.replicas: tuple[Replica, ...] = ()
+        """The set as the server of this host sees it; empty: it does not answer, or is no member."""
+        self.problem = "" if is_wanted else "store.copy is false"
+        """Why this host has no replica although it may be needed."""
+        self._state, self._create_state, self._place, self._is_wanted = state, create_state, place, is_wanted
+        self._folder = ReplicaFolder(state)
+        self._program, self._search_at = "", 0.0
+        self._server: Server | None = None
+        self._admin: Admin | None = None
+        self._keys = situation.keys
+        """Those that the server has loaded."""
+        self._failure_count = 0
+        self._restart_at: float | None = None
+        self._silent_since: dict[str, float] = {}
+        self._is_closed = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="meshflow-replica", daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        """Stop the server and the thread."""
+        self._is_closed.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while not self._is_closed.is_set():
+            try:
+                self._round(self.situation)
+            except StoreUnavailable as problem:  # Elections and restarts cause this. The next round tries again.
+                _LOG.debug("%s", problem)
+            except Exception as problem:  # Any error: the server ends with this thread.
+                self._report(str(problem) if isinstance(problem, MeshflowError | OSError) else repr(problem))
+            self._is_closed.wait(_ROUND_S)
+        self._stop()
+        self._folder.release()
+
+    def _report(self, problem: str) -> None:
+        if problem and problem != self.problem:
+            log_problem(f"this host keeps no replica of the store: {problem}")
+        self.problem = problem
+
+    def _round(self, now: Situation) -> None:
+        if not now.location.replica_set:
+            self._retire()
+            return
+        self._create_state()
+        if now.is_store_failing:
+            with suppress(StoreUnavailable):
+                undo_broken_move(self._state, now.location, now.keys)
+        if not self._is_wanted or not self._has_program() or not self._folder.acquire():
+            return
+        offers = rules.candidates(now.members, now.location.name)
+        identity = self._identity(now)
+        self._offer(identity, now)
+        is_admitted = any(identity.id in offer.admitted for offer in offers)
+        if not (identity.has_data or is_admitted):
+            self._stop()
+            return
+        has_other_primary = any(offer.admitted and offer.id != identity.id for offer in offers)
+        if has_other_primary and self._failure_count >= _MAX_FAILURES:
+            self._give_up("its server does not start")
+        elif view := self._view(self._connect(identity, now), identity):
+            if has_other_primary and (view.is_too_stale or not (view.is_member or is_admitted)):
+                self._give_up("it has been away for too long")
+                return
+            self._offer(identity, now)
+            self._repair(view, identity.id, offers, now)
+
+    def _retire(self) -> None:
+        """The store has moved away."""
+        self._stop()
+        self.offer = None
+        if self._folder.lock is not None:
+            self._folder.set_aside()
+            self._folder.release()
+
+    def _has_program(self) -> bool:
+        if not self._program and time.monotonic() >= self._search_at:
+            self._search_at = time.monotonic() + _SEARCH_S
+            self._program = find_program(self._state)
+            self._report("")
+        return bool(self._program)
+
+    def _identity(self, now: Situation) -> Identity:
+        """That of the replica, with the place at which its server listens, or will."""
+        found = self._folder.identity()
+        if found is None or found.replica_set != now.location.replica_set:
+            self._stop()
+            found = self._folder.renew(now.location.replica_set)
+        if self._server is not None:
+            return found
+        wishes = (self._place.port,) if self._place.port else (found.port or PORT, PORT, 0)
+        try:
+            placed = replace(
+                found, host=_LOOPBACK.get(self._place.host, self._place.host), port=free_port(self._place.host, *wishes)
+            )
+        except OSError as problem:
+            self.offer = None
+            raise UsageError(f"its server cannot listen: {problem.strerror}") from problem
+        return found if placed == found else self._folder.note(placed)
+
+    def _offer(self, identity: Identity, now: Situation) -> None:
+        is_primary = any(each.id == identity.id and each.state is ReplicaState.PRIMARY for each in self.replicas)
+        admitted = tuple(each.id for each in self.replicas) if is_primary else ()
+        self.offer = ReplicaOffer(identity.id, identity.port, admitted, now.is_leaving)
+
+    # --- the server ---
+
+    def _connect(self, identity: Identity, now: Situation) -> Admin:
+        """The connection to a server that runs with the present keys.
+
+        Raises:
+            UsageError: the server has ended.
+        """
+        if self._server is not None and (failure := self._server.failure()):
+            self._stop()
+            self._failure_count += 1
+            self._is_closed.wait(min(self._failure_count - 1, 10))
+            raise UsageError(failure)
+        files = certificates(self._state, now.keys)
+        if self._server is not None and now.keys != self._keys:
+            self._change_keys(identity.id, now.keys)
+        if self._restart_at is not None and time.monotonic() >= self._restart_at:
+            self._stop()
+        if self._server is None:
+            self._server, self._keys = Server(self._program, self._folder, identity, self._place.host, files), now.keys
+        self._server.trim_log()
+        if self._admin is None:
+            self._admin = Admin(identity.address, files)
+        return self._admin
+
+    def _change_keys(self, me: str, keys: tuple[MeshKey, ...]) -> None:
+        assert self._admin is not None
+        try:
+            self._admin.reload_certificates()
+        except StoreUnavailable:
+            self._stop()
+            return
+        if not {*self._keys} <= {*keys}:
+            self._restart_at = time.monotonic() + _RESTART_S * (1 + sum(each.id < me for each in self.replicas))
+        self._admin.close()
+        self._admin, self._keys = None, keys
+
+    def _view(self, admin: Admin, identity: Identity) -> SetView | None:
+        try:
+            view = admin.view()
+        except StoreUnavailable:
+            self.replicas = ()
+            raise
+        self._failure_count, at = 0, time.monotonic()
+        self._report("")
+        if view is None:
+            return None
+        if not identity.has_data:
+            self._folder.note(replace(identity, has_data=True))
+        silent = [each.id for each in view.replicas if each.state is ReplicaState.SILENT and view.is_member]
+        self._silent_since = {each: self._silent_since.get(each, at) for each in silent}
+        timed = [replace(each, silent_s=at - self._silent_since.get(each.id, at)) for each in view.replicas]
+        self.replicas = tuple(timed)
+        return view._replace(replicas=timed)
+
+    def _give_up(self, reason: str) -> None:
+        log_problem(f"the replica of this host is given up, because {reason}; it may begin anew")
+        self._stop()
+        self._folder.set_aside()
+        self._failure_count = 0
+
+    def _stop(self) -> None:
+        self.replicas, self._restart_at = (), None
+        if self._admin is not None:
+            self._admin.close()
+        if self._server is not None:
+            self._server.stop()
+        self._server = self._admin = None
+
+    # --- the set ---
+
+    def _repair(self, view: SetView, me: str, offers: Sequence[Candidate], now: Situation) -> None:
+        assert self._admin is not None
+        primary = next((each for each in view.replicas if each.state is ReplicaState.PRIMARY), None)
+        if primary is None:
+            if rules.readdressed(view.replicas, offers, me):
+                self._readdress(view, me, offers, now)
+        elif primary.id != me:
+            return
+        elif rules.leaving_voter(view.replicas, offers) == primary:
+            self._admin.step_down()
+        elif changed := rules.next_step(view.replicas, offers):
+            self._admin.change(view, changed)
+            _LOG.info("the replicas of the store are now at %s", ", ".join(map(_describe, changed)))
+
+    def _readdress(self, own: SetView, me: str, offers: Sequence[Candidate], now: Situation) -> None:
+        """Every majority knows the latest configuration that counts. Force that one, with the present addresses."""
+        assert self._admin is not None
+        views = {me: own}
+        for offer in offers:
+            if offer.id != me and any(offer.id == each.id for each in own.replicas):
+                with (
+                    suppress(StoreUnavailable),
+                    closing(Admin(offer.address, certificates(self._state, now.keys))) as other,
+                ):
+                    views[offer.id] = other.view() or own
+        newest = max(views.values(), key=lambda view: view.age)
+        if changed := rules.readdressed(newest.replicas, [offer for offer in offers if offer.id in views], me):
+            self._admin.change(newest, changed, force=True)
+            _LOG.info("the replicas of the store are now at %s", ", ".join(map(_describe, changed)))
+
+
+def _describe(replica: Replica) -> str:
+    return replica.address + ("" if replica.has_vote else " (no vote yet)")

@@ -1,0 +1,127 @@
+"""The content of a store as a sequence of requests, which any other store can perform.
+
+Invariants:
+1. An export is the store as it was at one moment, or as a crash could have left it.
+2. Records come last, and those of workflow runs after those of their dag runs. So a run is visible only when it is
+   whole, wherever an import ends.
+3. An import changes nothing that the store has, and may be repeated.
+"""
+
+import hashlib
+from collections.abc import Iterable, Iterator, Sequence
+
+from meshflow.errors import StoreRefusal
+from meshflow.ids import RunId, workflow_of
+from meshflow.protocol import wire
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import (
+    Append,
+    CopyBlob,
+    CreateDocument,
+    CreateRun,
+    ListRuns,
+    PutBlob,
+    Refused,
+    RegisterNode,
+    RemoveDocument,
+    Request,
+    Sweep,
+    Swept,
+    WriteOutput,
+)
+from meshflow.protocol.structs import Struct
+from meshflow.store.base import Store
+
+Item = CreateRun | CreateDocument | RemoveDocument | PutBlob | Append | WriteOutput | RegisterNode
+"""The requests of an export."""
+
+_BATCH_COUNT, _BATCH_BYTES = 500, 8 * 1024 * 1024
+"""The most that is imported at once, because other writers wait meanwhile."""
+
+
+class Imported(Struct, frozen=False):
+    """What an import has done."""
+
+    added_count: int = 0
+    """The number of workflow runs that it has added."""
+    present_count: int = 0
+    """The number of those that the store had already."""
+
+
+def creations(records: Iterable[RunRecord]) -> list[CreateRun]:
+    """The end of an export."""
+    return [CreateRun(each, {}) for each in sorted(records, key=lambda each: each.run == workflow_of(each.run))]
+
+
+def is_workflow_run(item: Item) -> bool:
+    """Whether it creates a run that users see as one, unlike dag runs, schedules and the cache."""
+    return isinstance(item, CreateRun) and item.record.parent is None
+
+
+def digest(items: Iterable[Item]) -> int:
+    """A number that is the same for exports with the same content, in any order."""
+    return sum(int.from_bytes(hashlib.sha256(wire.encode(each, is_sound=True)).digest()) for each in items)
+
+
+def import_items(store: Store, items: Iterable[Item]) -> Imported:
+    """Add what the store lacks. A run that it has only gets missing blobs, because such runs hold the cache and the
+    code of all others.
+
+    Raises:
+        StoreRefusal: the store cannot keep one of the items.
+        StoreUnavailable, StoreError: as `Store.perform`.
+    """
+    while isinstance(swept := store.perform([Sweep()])[0], Swept) and not swept.is_done:
+        pass  # A sweep would remove the first parts of a run that comes back.
+    present, imported = _runs_of(store), Imported()
+    for batch in _batches(items):
+        blobs = [each for each in batch if isinstance(each, PutBlob)]
+        found = store.perform([CopyBlob(each.run, each.run, each.key) for each in blobs])
+        requests: list[Request] = [each for each, exists in zip(blobs, found, strict=True) if not exists]
+        for each in batch:
+            is_present = _owner(each) in present
+            imported.present_count += is_present and is_workflow_run(each)
+            imported.added_count += not is_present and is_workflow_run(each)
+            if not is_present and not isinstance(each, PutBlob):
+                requests.append(each)
+        _perform(store, requests)
+    return imported
+
+
+def _runs_of(store: Store) -> set[RunId]:
+    (records,) = store.perform([ListRuns()])
+    assert isinstance(records, tuple), records
+    return {record.run for record in records}
+
+
+def _owner(item: Item) -> RunId | None:
+    match item:
+        case CreateRun(record=record):
+            return workflow_of(record.run)
+        case Append(batch=batch):
+            return workflow_of(batch.run)
+        case RegisterNode():
+            return None
+        case _:
+            return workflow_of(item.run)
+
+
+def _batches(items: Iterable[Item]) -> Iterator[list[Item]]:
+    batch: list[Item] = []
+    size_bytes = 0
+    for item in items:
+        batch.append(item)
+        size_bytes += len(item.data if isinstance(item, PutBlob) else wire.encode(item, is_sound=True))
+        # A removal takes the values of its run with it, so later ones must not share its batch.
+        if len(batch) == _BATCH_COUNT or size_bytes >= _BATCH_BYTES or isinstance(item, RemoveDocument):
+            yield batch
+            batch, size_bytes = [], 0
+    yield batch
+
+
+def _perform(store: Store, requests: Sequence[Request]) -> None:
+    for request, answer in zip(requests, store.perform(requests), strict=True):
+        if isinstance(answer, Refused):
+            raise StoreRefusal(f"the store refuses a part of a run: {answer.reason}")
+        if answer is False and isinstance(request, Append):
+            raise StoreRefusal(f"the store has another log for run {request.batch.run}")

@@ -1,0 +1,95 @@
+"""Where the replicas of the store are, and whether a host may be lost."""
+
+from collections.abc import Sequence
+
+from meshflow.core import replicas as rules
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.replicas import SET_PREFIX, Replica, ReplicaState
+from meshflow.protocol.structs import Struct, replace
+
+
+class Replication(Struct):
+    """The state of a replicated store."""
+
+    replicas: tuple[Replica, ...]
+    code: str
+    """`safe`, or the code of a problem."""
+    text: str
+    fix: str = ""
+    unable: tuple[tuple[str, str], ...] = ()
+    """The hosts that can keep no replica, with their reasons."""
+
+    @property
+    def may_lose_host(self) -> bool:
+        """Whether the store goes on by itself if any one host is lost now."""
+        return self.code == "safe"
+
+
+def replication_of(statuses: Sequence[NodeStatus]) -> Replication | None:
+    """What these nodes know of the replicas; None: their store has none."""
+    statuses = [each for each in statuses if each.member.store.startswith(SET_PREFIX)]
+    if not statuses:
+        return None
+    hosts = {each.member.replica.replica: each.member.host for each in statuses if each.member.replica}
+    best = max(statuses, key=lambda each: (_is_primary(each), _answering_count(each.replicas), len(each.replicas)))
+    replicas = tuple(replace(each, host=hosts.get(each.id, each.host)) for each in best.replicas)
+    unable = tuple(
+        sorted({each.member.host: each.replica_problem for each in statuses if each.replica_problem}.items())
+    )
+    present = [each for each in replicas if each.id in hosts]
+    return Replication(replicas, *_verdict(replicas, present, unable), unable)
+
+
+def _is_primary(status: NodeStatus) -> bool:
+    return status.member.replica is not None and bool(status.member.replica.admitted)
+
+
+def _answering_count(replicas: Sequence[Replica]) -> int:
+    return sum(each.state is not ReplicaState.SILENT for each in replicas)
+
+
+def _verdict(
+    replicas: Sequence[Replica], present: Sequence[Replica], unable: Sequence[tuple[str, str]]
+) -> tuple[str, str, str]:
+    why = "; ".join(f"{host} keeps no replica: {reason}" for host, reason in unable[:3])
+    if not replicas:
+        return "store_down", "no replica of the store answers, and runs pause", why or "start nodes on their hosts"
+    silent = ", ".join(each.host for each in replicas if each.state is ReplicaState.SILENT and each not in present)
+    if not rules.has_majority(replicas):
+        return (
+            "store_down",
+            "most replicas of the store do not answer, and runs pause",
+            _revival(replicas, present, silent),
+        )
+    if not any(rules.is_needed(each.id, replicas) for each in replicas):
+        return "safe", "any one host may be lost", ""
+    voters = [each for each in replicas if each.has_vote and each.state is not ReplicaState.SILENT]
+    if len(voters) == 1:
+        text = f"host {voters[0].host} must not be lost: it has the only current replica of the store"
+    else:
+        text = "no host with a replica may be lost now: no data would be lost, but runs would pause"
+    return "store_at_risk", text, _repair(replicas, present, silent, why)
+
+
+def _revival(replicas: Sequence[Replica], present: Sequence[Replica], silent: str) -> str:
+    if not silent:
+        return _reachability(present)
+    for each in present:
+        if rules.has_all_writes(each.id, replicas):
+            return f"start a node on {silent}; or go on without it, on {each.host}: meshflow store lead"
+    return f"start a node on {silent}; if they are gone for good: meshflow store lead --accept-loss"
+
+
+def _repair(replicas: Sequence[Replica], present: Sequence[Replica], silent: str, why: str) -> str:
+    if any(each.state is ReplicaState.SILENT for each in present):
+        return _reachability(present)
+    if copying := [each.host for each in replicas if not each.has_vote and each.state is not ReplicaState.SILENT]:
+        return f"wait until {', '.join(copying)} has caught up"
+    if silent:
+        return f"start a node on {silent}, or on another host with mongod"
+    return why or "start a node on another host with mongod"
+
+
+def _reachability(present: Sequence[Replica]) -> str:
+    addresses = ", ".join(each.address for each in present if each.state is ReplicaState.SILENT)
+    return f"wait some seconds; if this lasts, open {addresses} in the firewalls"
