@@ -119,9 +119,10 @@ def alone(replicas: Sequence[Replica], me: str, address: str) -> list[Replica]:
 
 
 def has_all_writes(one: str, replicas: Sequence[Replica]) -> bool:
-    """Whether every majority includes this replica, so that it has all that was ever answered."""
+    """Whether every majority includes this replica, so that it has all that was ever answered. A third member may have
+    got its vote without this one's knowledge."""
     voters = [each.id for each in replicas if each.has_vote]
-    return one in voters and len(voters) <= 2
+    return voters == [one] or (one in voters and len(replicas) <= 2)
 
 
 def _is_wiped(replica: Replica, offers: dict[str, Candidate], spares: Sequence[Candidate]) -> bool:

@@ -91,10 +91,16 @@ def store_error(path: Path, problem: sqlite3.Error) -> StoreError:
             f"{path} is not a usable store ({problem}); restore it from a backup, "
             f"or save what can be saved with `sqlite3 {path} .recover`, and move it away to start with an empty one"
         )
+    if str(problem).startswith("no such table"):
+        return _moved(path)
     if isinstance(problem, sqlite3.OperationalError):
         reason = f"{_ADVICE.get(code, problem)} ({problem}){describe_lock_holders(path) if code in _BLOCKED else ''}"
         return StoreUnavailable(f"the store {path} cannot be used now: {reason}")
     return StoreError(f"the store {path} refused a request: {problem}")
+
+
+def _moved(path: Path) -> StoreUnavailable:
+    return StoreUnavailable(f"the store {path} has moved; nodes without a `store.url` follow it")
 
 
 def connect(path: Path, busy_s: float, migrations: Sequence[Sequence[str]] = MIGRATIONS) -> sqlite3.Connection:
@@ -170,7 +176,7 @@ def _version_of(connection: sqlite3.Connection, path: Path, known: int) -> int:
             f"{path} is a database of another program; give the path of a MeshFlow store, or of a new file"
         )
     if version == MOVED_VERSION:
-        raise StoreUnavailable(f"the store {path} has moved to other hosts; nodes without a `store.url` follow it")
+        raise _moved(path)
     if version > known:
         raise StoreError(
             f"the store {path} has schema {version}, made by a later MeshFlow; this one knows schemas up to {known}; "

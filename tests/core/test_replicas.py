@@ -102,6 +102,7 @@ def test_addresses_are_forced_by_one_host_of_a_majority_without_a_primary():
 def test_only_a_voter_among_two_has_all_writes():
     assert rules.has_all_writes("b", THREE[:2])
     assert not rules.has_all_writes("b", THREE)
+    assert not rules.has_all_writes("b", [*THREE[:2], replica("c", has_vote=False)])
     assert not rules.has_all_writes("b", [THREE[0], replica("b", has_vote=False)])
 
 

@@ -87,7 +87,7 @@ def embed() -> None:
 def lead(accept_loss: bool) -> None:
     """Let the replica of this host go on alone, after the others were lost.
 
-    With two hosts, nothing is lost. The others catch up if they come back.
+    Type it on one host only. With two hosts, nothing is lost. The others catch up if they come back.
     """
     _admin().lead(accepts_loss=accept_loss)
     echo("the store goes on")
