@@ -17,6 +17,7 @@ from tests.core.membership_builders import (
     DAN,
     EVE,
     ME,
+    converse,
     dead,
     events,
     gossip,
@@ -44,6 +45,15 @@ def test_record_updates_member_only_at_higher_incarnation() -> None:
     assert events(me.handle(ANN, gossip(changed), 1.0)) == [MemberUpdated(changed)]
     assert me.handle(ANN, gossip(changed, member(BOB, slots=9), member(BOB, incarnation=2)), 1.0) == []
     assert me.members[BOB] == changed
+
+
+def test_record_that_an_old_node_has_abridged_is_completed_by_a_sync() -> None:
+    whole = member(BOB, incarnation=2, build=7, resources="cpus=4", store_generation=1)
+    me, cat = machine(ANN, CAT), machine(ANN, ME, me=CAT)
+    me.handle(ANN, gossip(member(BOB, incarnation=2, build=7)), 1.0)
+    cat.handle(ANN, gossip(whole, member(BOB, incarnation=2, build=7)), 1.0)
+    converse(me, cat, effects=[(me, [Send(CAT, me._sync_request())])], now=2.0)
+    assert me.members[BOB] == cat.members[BOB] == whole
 
 
 def test_gossip_of_old_incarnation_does_not_revive_dead_member() -> None:

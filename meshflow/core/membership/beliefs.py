@@ -27,7 +27,7 @@ from meshflow.core.membership.gossip import GossipQueue, transmit_limit
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.rotation import Rotation
 from meshflow.core.membership.suspicion import CUT_OFF_QUORUM, MAX_CONFIRMATIONS, Suspicions
-from meshflow.core.membership.view import MAX_INCARNATION, View, is_acceptable, is_living, is_newer
+from meshflow.core.membership.view import MAX_INCARNATION, View, completes, is_acceptable, is_living, is_newer
 from meshflow.core.worker.recent import Recent
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Emit, Forget, Send
@@ -147,7 +147,8 @@ class Beliefs:
         # Suspicion travels as verdicts, which name the accusers; a suspect in a view is a living member.
         status = Status.ALIVE if is_living(record) else record.status
         known = self.view.members.get(record.id)
-        if known is not None and not is_newer(record.incarnation, status, known) and record.id != self._my_id:
+        is_news = known is None or is_newer(record.incarnation, status, known) or completes(record, known)
+        if not is_news and record.id != self._my_id:
             return []  # first, because this is true for nearly every record of a sync
         if not is_acceptable(record) or (sender != record.id and sender not in self.view.members):
             return []
