@@ -15,7 +15,7 @@ from meshflow.protocol.messages import Message
 from meshflow.protocol.requests import Answer, Request
 from meshflow.session.connection.connect import local_store
 from meshflow.session.connection.mesh import Mesh, NoMesh
-from meshflow.store.base import Store
+from meshflow.store.base import Store, through_election
 from meshflow.views.nodes import NodeReport
 
 
@@ -39,7 +39,7 @@ class OfflineMesh(Mesh):
         Raises:
             StoreUnavailable: the store cannot be reached.
         """
-        return self._direct_store.perform(requests)
+        return through_election(lambda: self._direct_store.perform(requests))
 
     def hint(self, message: Message) -> None:
         """Do nothing: there is no node."""

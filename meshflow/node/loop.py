@@ -491,11 +491,7 @@ class NodeLoop:
         def reply(answers: list[Answer]) -> None:
             self._supervisor.answer(attempt, call, answers[0])
 
-        def refuse(problem: str) -> None:
-            self._supervisor.answer(attempt, call, None, problem)
-
-        # Writes wait until the store is back. Reads return the reason of the failure.
-        self._storage.ask([request], reply, refuse if isinstance(request, GetField) else None)
+        self._storage.ask([request], reply)
 
     def _answer_task(self, effect: AnswerTask) -> None:
         request = self._reads_after_flush.pop((effect.attempt, effect.call), None)

@@ -1,8 +1,10 @@
 """The interface of all stores. A common test suite (`tests/store/`) checks each of them."""
 
+import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Protocol, TypeVar
 
+from meshflow.errors import StoreUnavailable
 from meshflow.protocol.requests import Answer, Append, CreateRun, Request
 
 T = TypeVar("T")
@@ -12,6 +14,14 @@ Asks = Sequence[tuple[Sequence[Request], Sequence[Request]]]
 
 BUSY_S = 10.0
 """The time that a batch waits for the write lock, in seconds. A write takes milliseconds, unless the disk hangs."""
+
+NO_PRIMARY = "its replica set may be electing a primary"
+"""A part of the text of errors that usually end within seconds. Only the text of an error travels through the mesh."""
+
+ELECTION_S = 20.0
+"""The time for which a command waits for a new primary. With MongoDB's own settings, an election takes 12 s."""
+
+_ELECTION_PAUSE_S = 0.1
 
 
 class Store(Protocol):
@@ -34,6 +44,23 @@ class Store(Protocol):
 
     def close(self) -> None:
         """Close files and connections."""
+
+
+def through_election(
+    perform: Callable[[], T], now: Callable[[], float] = time.monotonic, sleep: Callable[[float], None] = time.sleep
+) -> T:
+    """The result of `perform`, which is repeated for `ELECTION_S` while the store has no primary.
+
+    Raises: as `perform`.
+    """
+    give_up_at = now() + ELECTION_S
+    while True:
+        try:
+            return perform()
+        except StoreUnavailable as problem:
+            if NO_PRIMARY not in str(problem) or now() >= give_up_at:
+                raise
+        sleep(_ELECTION_PAUSE_S)
 
 
 def perform_steps(store: Store, steps: Generator[Sequence[Request], Sequence[Answer], T]) -> T:

@@ -49,6 +49,7 @@ from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailabl
 from meshflow.ids import RunId
 from meshflow.protocol.requests import Answer, CreateDocument, Request
 from meshflow.protocol.structs import Struct
+from meshflow.store.base import NO_PRIMARY
 from meshflow.store.document import new_section
 from meshflow.store.export import Item
 from meshflow.store.mongo_encoding import encode_tree
@@ -61,8 +62,9 @@ from meshflow.store.values import Refusal
 _LOG = logging.getLogger("meshflow.node")
 
 _OPTIONS: dict[str, Any] = {
-    "serverSelectionTimeoutMS": 5_000,  # With MongoDB's recommended settings, elections take less time.
-    "connectTimeoutMS": 5_000,
+    "serverSelectionTimeoutMS": 5_000,  # Callers repeat their batch through a longer election.
+    "heartbeatFrequencyMS": 500,  # With the next one: a request to a silent primary is given up after 2.5 s.
+    "connectTimeoutMS": 2_000,
     "socketTimeoutMS": 30_000,  # A server that hangs must not block its caller forever.
     "appName": "meshflow",
 }
@@ -287,6 +289,8 @@ class MongoStore:
     def _error(self, problem: PyMongoError) -> StoreError:
         """The error of the store that corresponds to an error of pymongo."""
         text = _text(problem)
+        if self._client.topology_description.replica_set_name:
+            text += f"; {NO_PRIMARY}"
         if isinstance(problem, ConnectionFailure):
             return StoreUnavailable(f"{self._name} cannot be reached: {text}")
         code = problem.code if isinstance(problem, OperationFailure) else None
@@ -294,14 +298,16 @@ class MongoStore:
         if code == _LOGIN_FAILED:
             return StoreError(f"{self._name} refuses the user name or the password; check `store.url`")
         if code == _UNAUTHORIZED:
-            return StoreError(f"{self._name} does not allow this user what a store needs (role readWrite): {text}")
+            return StoreError(
+                f"{self._name} does not allow this user what a store needs (role readWrite): {_text(problem)}"
+            )
         if (
             not codes.isdisjoint(_TRANSIENT)
             or problem.has_error_label("RetryableWriteError")
             or _write_concern_errors(problem)
         ):
             return StoreUnavailable(f"{self._name} cannot do its work now: {text}")
-        return StoreError(f"{self._name} refused a request: {text}")
+        return StoreError(f"{self._name} refused a request: {_text(problem)}")
 
 
 def _text(problem: PyMongoError) -> str:

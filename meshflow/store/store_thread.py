@@ -54,8 +54,8 @@ _MAX_GROUP = 512
 """The maximum number of requests in one commit. This limits the time for which others wait for the store's write
 lock."""
 
-_FIRST_PAUSE_S = 0.1
-_MAX_PAUSE_S = 2.0
+_FIRST_PAUSE_S = 0.05
+_MAX_PAUSE_S = 0.25
 _QUICK_CLOSE_S = 0.5
 
 _DISPOSABLE = (

@@ -13,6 +13,7 @@ from meshflow.protocol.client_messages import AskStatus, StoreAsk, Watch, Watche
 from meshflow.protocol.member import Status
 from meshflow.protocol.requests import ListRuns, LoadRun, RegisterNode
 from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.store.base import ELECTION_S, NO_PRIMARY
 from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
 
@@ -96,6 +97,25 @@ def test_store_error_raises_store_unavailable_not_no_mesh(mesh: FakeMesh) -> Non
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     with pytest.raises(StoreUnavailable, match="disk full"):
         mesh.connect().perform([LoadRun(RUN)])
+
+
+@pytest.mark.parametrize("election_s", [12.0, math.inf])
+def test_request_waits_through_an_election_for_a_bounded_time(mesh: FakeMesh, election_s: float) -> None:
+    connected, began_at = mesh.connect(), mesh.clock.now
+    mesh.alice.store_error = mesh.bob.store_error = f"not primary; {NO_PRIMARY}"
+
+    def sleep(seconds: float) -> None:
+        mesh.clock.now += seconds
+        if mesh.clock.now - began_at >= election_s:
+            mesh.alice.store_error = mesh.bob.store_error = ""
+
+    connected.sleep = sleep
+    if election_s < ELECTION_S:
+        assert connected.perform([LoadRun(RUN)]) == [None]
+    else:
+        with pytest.raises(StoreUnavailable, match="not primary"):
+            connected.perform([LoadRun(RUN)])
+    assert mesh.clock.now - began_at == pytest.approx(min(election_s, ELECTION_S), abs=1.0)
 
 
 def test_locked_store_raises_store_unavailable_even_if_last_node_is_unresponsive(mesh: FakeMesh) -> None:

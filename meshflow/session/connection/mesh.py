@@ -24,6 +24,7 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
+from meshflow.store.base import through_election
 from meshflow.store.remote import AskTooLarge, RemoteStore
 from meshflow.views.nodes import NodeReport
 
@@ -210,7 +211,7 @@ class Mesh:
         self._current()
         self._store_deadline, self._has_node = self.now() + _STORE_S, False
         try:
-            return self._store.perform(requests)
+            return through_election(lambda: self._store.perform(requests), self.now, self.sleep)
         except StoreUnavailable as problem:
             if not self._has_node:
                 raise NoMesh(f"no node of the mesh answers any more: {problem}") from problem
