@@ -3,7 +3,7 @@
     python -m benchmarks.real_work [--work NAME ...] [--system NAME ...] [--rounds N]
 
 The programs are in `real/`. Each kind of work starts each system anew, in this Python and with a temporary home. With
-`--work` or `--system`, the figures are printed but not saved.
+`--work` or `--system`, the figures are printed but not saved, except for `--work files large_file`.
 """
 
 import argparse
@@ -28,7 +28,7 @@ _UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
 ROUNDS = {
     **{"real": 2, "empty": 1, "script": 3, "model": 1},
     **{"frames": 1, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 1},
-    **{"files": 1, "large_file": 1},
+    **{"files": 3, "large_file": 3},
 }
 """The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
 
@@ -49,6 +49,8 @@ class System:
 
 
 _FILES = ("files", "large_file")
+_SAVED = {"real_work": [kind for kind in ROUNDS if kind not in _FILES], "real_files": [*_FILES]}
+"""The files of results, with their kinds of work. They have different peers."""
 _RUN = ("-m", "meshflow", "run", str(FOLDER / "real_flow.py"), "--slots", "2")
 SYSTEMS = {
     "meshflow": (
@@ -129,12 +131,13 @@ def main() -> None:
     parser.add_argument("--system", nargs="+", choices=SYSTEMS, default=SYSTEMS)
     parser.add_argument("--rounds", type=int, default=0, help="how often each system does each kind of work")
     asked = parser.parse_args()
-    measuring = partial(measure, asked.work, asked.system, asked.rounds)
-    if asked.work is ROUNDS and asked.system is SYSTEMS:
-        answer("real_work", measuring)
+    parts = {name: work for name, work in _SAVED.items() if {*work} <= {*asked.work}}
+    if asked.system is SYSTEMS and {*asked.work} == {kind for work in parts.values() for kind in work}:
+        for name, work in parts.items():
+            answer(name, partial(measure, work, SYSTEMS, asked.rounds))
     else:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        show(measuring())
+        show(measure(asked.work, asked.system, asked.rounds))
 
 
 if __name__ == "__main__":

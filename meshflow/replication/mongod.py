@@ -6,7 +6,6 @@ Invariants:
 3. It has a session of its own, so it is not suspended with its node, and shares the cores fairly with all tasks.
 """
 
-import json
 import os
 import re
 import shutil
@@ -49,6 +48,8 @@ if os.getppid() == int(sys.argv[1]):
 _STOP_S = 20.0
 _MAX_LOG_BYTES = 16 * 1024 * 1024
 _TAIL_BYTES = 64 * 1024
+
+_MESSAGE = re.compile(r'"(?:errmsg|msg|error)":"([^"]*)"')
 
 _INSTALL = "conda install -c conda-forge mongodb"
 
@@ -147,8 +148,7 @@ class Server:
     def _last_error(self) -> str:
         with suppress(OSError), self._log.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            for line in log.read().rpartition(b"MongoDB starting")[2].splitlines():
-                with suppress(ValueError, KeyError, TypeError):
-                    if (entry := json.loads(line))["s"] in ("E", "F"):
-                        return f" ({entry['msg']}: {entry.get('attr', '')}"[:300] + ")"
+            since_start = log.read().decode(errors="replace").rpartition("MongoDB starting")[2]
+            if error := re.search(r'"s":"[EF]".*', since_start):
+                return f" ({': '.join(_MESSAGE.findall(error[0])):.300})"
         return ""

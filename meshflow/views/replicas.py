@@ -33,6 +33,8 @@ def replication_of(statuses: Sequence[NodeStatus]) -> Replication | None:
     hosts = {each.member.replica.replica: each.member.host for each in statuses if each.member.replica}
     best = max(statuses, key=lambda each: (_is_primary(each), _answering_count(each.replicas), len(each.replicas)))
     replicas = tuple(replace(each, host=hosts.get(each.id, each.host)) for each in best.replicas)
+    if len({each.host for each in replicas}) < len(replicas):  # Such names would tell nobody where to go.
+        replicas = tuple(replace(each, host=each.address.rpartition(":")[0]) for each in replicas)
     unable = tuple(
         sorted({each.member.host: each.replica_problem for each in statuses if each.replica_problem}.items())
     )

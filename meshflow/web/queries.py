@@ -27,14 +27,14 @@ from meshflow.client.documents import (
     view_document,
 )
 from meshflow.client.run_search import all_runs
-from meshflow.errors import UsageError
+from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Usage
-from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, wait_reasons
+from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, store_error_of, wait_reasons
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
-from meshflow.views.nodes import call_counts, find_problems, replication_in, waiting_by_queue
+from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
 from meshflow.views.timeline import Span, bars, lanes
 from meshflow.web.sources import sources
 from meshflow.web.views import CachedRun, ViewCache
@@ -93,9 +93,10 @@ def _limit(request: QueryRequest, most: int, default: int) -> int:
 
 def mesh(context: QueryContext, request: QueryRequest) -> Document:
     """The nodes, the waiting jobs, and problems that a person must solve."""
-    reports, jobs = context.client.nodes(), context.client.open_jobs()
-    problems, nodes = find_problems(reports, jobs), [*map(node_document, reports)]
-    _add_labels(context, [each for node in nodes for each in node["running"] or ()])
+    jobs, store_error = _open_jobs(context, reports := context.client.nodes())
+    problems, nodes = find_problems(reports, jobs, store_error), [*map(node_document, reports)]
+    if not store_error:
+        _add_labels(context, [each for node in nodes for each in node["running"] or ()])
     return document(
         "mesh",
         context.client.config.settings.mesh.name,
@@ -106,6 +107,16 @@ def mesh(context: QueryContext, request: QueryRequest) -> Document:
         waiting=waiting_by_queue(reports, jobs),
         warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
     )
+
+
+def _open_jobs(context: QueryContext, reports: Sequence[NodeReport]) -> tuple[Sequence[RunRecord], str]:
+    """The open runs, or else the reason why the store does not answer. The nodes matter most at such a time."""
+    if store_error := store_error_of(reports):
+        return (), store_error
+    try:
+        return context.client.open_jobs(), ""
+    except StoreUnavailable as problem:
+        return (), store_error_of(reports, problem)
 
 
 def _add_labels(context: QueryContext, running: Sequence[Document]) -> None:
@@ -121,7 +132,7 @@ def _add_labels(context: QueryContext, running: Sequence[Document]) -> None:
 
 def queues(context: QueryContext, request: QueryRequest) -> Document:
     """The queues, each with its nodes and the runs that wait for it."""
-    reports, jobs = context.client.nodes(), context.client.open_jobs()
+    jobs, _ = _open_jobs(context, reports := context.client.nodes())
     waiting, nodes = waiting_by_queue(reports, jobs), nodes_of(reports)
     found: dict[str, list[Document]] = {name: [] for name in (*waiting, *(q for node in nodes for q in node.queues))}
     is_due = [job for job in jobs if job.parent is None and (job.start_at or 0.0) <= time.time()]

@@ -128,6 +128,7 @@ function when(text) {
 const lasted = (start, end) => start ? took(((end ? new Date(end) : now()) - new Date(start)) / 1000) : "";
 const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
+const warningsOf = mesh => mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, " ", each.fix ? command(each.fix) : null))) : null;
 const drawResource = ([name, { used, total }]) => name === "memory" ? ["Memory", `${used ? size(used) : 0} of ${size(total)} set aside`] : [name === "gpus" ? "GPUs" : name, `${used} of ${total} in use`];
 const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
@@ -232,7 +233,7 @@ const places = {
     return [
       h("div", { class: "bar" }, h("h1", {}, "Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
         fresh ? button(`${fresh} new`, () => { newest = null; refresh(); }) : null, h("a", { href: "#/submit", class: "button main", "data-key": "submit" }, "Submit a workflow")),
-      mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, " ", each.fix ? command(each.fix) : null))) : null,
+      warningsOf(mesh),
       mesh.calls.items.length ? h("ul", { class: "sheet calls", "data-key": "calls", "aria-label": "Calls of programs" }, mesh.calls.items.map(each => h("li", {}, "Calls of ", link("/nodes", each.function), `: ${callsOf(each)}`))) : null,
       h("div", { class: "bar" }, searchBox(query, "Search runs"),
         choice(query, "state", [["", "all states"], ["running,queued", "open"], ["completed", "completed"], ["failed,aborted,lost", "failed"], ["cancelled,stopped", "cancelled"]]),
@@ -270,6 +271,7 @@ const places = {
     const drain = node => confirmed(`Drain ${node.name}?`, [h("p", {}, "It finishes its tasks, takes no new ones, and then ends."), command(`meshflow stop ${quoted(node.name)}`)], () => ask(`nodes/${part(node.id)}/drain`, {}), "Drain the node");
     return [
       h("div", { class: "bar" }, h("h1", {}, "Nodes")),
+      warningsOf(mesh),
       h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
         h("div", { class: "bar" }, h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
         h("div", { class: "slots" }, [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
@@ -279,7 +281,7 @@ const places = {
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
         fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
-      mesh.replication && [h("h2", {}, "Replicas of the store"), h("p", { class: mesh.replication.may_lose_host ? "soft" : "problem" }, capital(mesh.replication.text)),
+      mesh.replication && [h("h2", {}, "Replicas of the store"), mesh.replication.may_lose_host ? h("p", { class: "soft" }, capital(mesh.replication.text)) : null,
         h("div", { class: "sheet flat", "data-key": "replicas" }, table(["Host", "State", "Vote", "Address"], mesh.replication.replicas.map(each => h("tr", { "data-key": each.address },
           td("", each.host), td(each.state === "silent" ? "problem" : "", each.state), td("", each.has_vote ? "yes" : "no"), td("mono", each.address)))))],
       h("h2", {}, "Queues"),
