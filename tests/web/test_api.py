@@ -38,6 +38,19 @@ def page(client: Client) -> TestClient:
     return TestClient(application(client), base_url=HERE)
 
 
+def test_nodes_and_warnings_are_shown_while_the_store_is_away() -> None:
+    mesh = FakeMesh()
+    mesh.alice.store_error = mesh.bob.store_error = "away"
+    with Client(Config(), mesh=mesh.connect()) as client:
+        page = TestClient(application(client), base_url=HERE)
+        found = page.get("/api/v1/mesh").json()
+        assert page.get("/api/v1/queues").status_code == 200
+    assert len(found["nodes"]["items"]) == 2
+    assert [each["text"] for each in found["warnings"]] == [
+        "the store does not answer, and all runs pause until it does: away"
+    ]
+
+
 def test_run_list_includes_wait_reason_of_open_run(page: TestClient) -> None:
     items = page.get("/api/v1/runs").json()["items"]
     assert [(item["name"], item["state"]) for item in items] == [(EVIL, "queued"), ("simple", "completed")]
