@@ -17,7 +17,11 @@ from meshflow.store.mongo import MongoStore
 _SET_SETTINGS = {
     # With less, a busy host causes needless elections. With the default, an election takes 11 s.
     "electionTimeoutMillis": 2000,
-    "heartbeatIntervalMillis": 500,
+    # After a primary has gone silent, a server waits 30 s for the answer to its last report of progress, and sends none
+    # to the new primary. No setting shortens that. Meanwhile each write takes until the next heartbeat.
+    "heartbeatIntervalMillis": 100,
+    # Each change of the set waits this long for a silent member. The default is longer than a command may take.
+    "heartbeatTimeoutSecs": 2,
     "chainingAllowed": False,
     # Otherwise the winner of an election waits for the silent member.
     "catchUpTimeoutMillis": 500,

@@ -5,8 +5,9 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pymongo
@@ -14,7 +15,8 @@ import pytest
 
 from meshflow.network.mesh_key import make_key
 from meshflow.protocol.records import State
-from meshflow.replication.certificates import certificates
+from meshflow.replication.admin import Admin
+from meshflow.replication.certificates import Certificates, certificates
 from meshflow.testing.chaos.hosts import free_port
 from meshflow.views.nodes import replication_in
 from tests.skips import STRESS, needs_program
@@ -224,6 +226,24 @@ def test_all_hosts_come_back_at_other_addresses_after_a_new_key(lab):
         lab.start(name, number, *(["a"] if name != "a" else []))
     lab.await_voters("a", *"abc")
     counter.check(lab.hosts["a"])
+
+
+@needs_mongod
+@STRESS
+def test_a_silent_primary_holds_up_neither_the_writes_nor_the_changes_of_its_successor(lab):
+    _, primary = replicated(lab, "abc")
+    files = Certificates(lab.state("a") / "store-authorities.pem", lab.state("a") / "store-host.pem")
+    addresses = [each["address"] for each in lab.status("a")["replication"]["replicas"]]
+    with pymongo.MongoClient(addresses, heartbeatFrequencyMS=500, connectTimeoutMS=2000, **files.client_options) as db:
+        db.test.writes.insert_one({})
+        os.kill(lab.server(primary), signal.SIGSTOP)
+        db.test.writes.insert_one({})
+        began = time.monotonic()
+        for _ in range(30):
+            db.test.writes.insert_one({})
+        assert (time.monotonic() - began) / 30 < 0.2
+        with closing(Admin("{}:{}".format(*db.primary), files)) as admin:
+            admin.change(view := admin.view(), view.replicas)
 
 
 @needs_mongod
