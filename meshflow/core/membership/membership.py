@@ -37,6 +37,7 @@ from meshflow.core.membership.probes import PendingProbe, Probes
 from meshflow.core.membership.view import MAX_RECORD_LENGTH, record_length
 from meshflow.errors import UsageError
 from meshflow.ids import NodeId
+from meshflow.moved import former_names
 from meshflow.protocol.effects import Effect, Send, SendTo
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
@@ -92,6 +93,7 @@ class MemberFields(TypedDict, total=False):
     resources: str
 
 
+@former_names(heard_from="note_contact")
 class Membership:
     """One node's part in the membership protocol. Peer input never raises."""
 
