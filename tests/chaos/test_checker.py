@@ -23,7 +23,9 @@ from meshflow.testing.chaos.history import (
     Proved,
     Refused,
     Started,
+    Stored,
     Submitted,
+    Written,
 )
 from meshflow.testing.chaos.plans import Plan
 
@@ -148,6 +150,27 @@ def test_repeated_execution_of_at_least_once_task_is_no_finding() -> None:
     """At least once is what is promised; the log has one result."""
     again: list[Event] = [Started(1.2, RUN, FIRST, "again", "worker2"), Completed(2.9, RUN, FIRST, "again", "worker2")]
     assert check([*good(), *again]) == []
+
+
+def with_writes() -> list[Event]:
+    """A run with two answered writes, one whose answer was lost, and one after the store was read."""
+    writes = [Written(at, RUN, FIRST, value, "worker1") for at, value in ((1.1, "a"), (1.2, "b"), (20.0, "late"))]
+    return [*good(), *writes, Stored(10.0, RUN, ("a", "unanswered", "b"))]
+
+
+@pytest.mark.parametrize(
+    ("findings", "damage"),
+    [
+        ([], list),
+        ([Finding.LOST], changed(Stored, {"values": ("a", "unanswered")})),
+        ([Finding.LOST], changed(Stored, {"at": 21.0})),
+        ([Finding.LOST], without(Stored)),
+        ([Finding.DOUBLED], changed(Stored, {"values": ("a", "b", "a")})),
+        ([Finding.DOUBLED], changed(Stored, {"values": ("a", "unanswered", "unanswered", "b")})),
+    ],
+)
+def test_each_answered_write_is_stored_and_none_twice(findings: list[Finding], damage: Damage) -> None:
+    assert kinds(damage(with_writes())) == findings
 
 
 def once_lost() -> list[Event]:

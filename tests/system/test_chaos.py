@@ -13,9 +13,9 @@ from meshflow.testing.chaos import sandbox
 from meshflow.testing.chaos.delay import HELD_S
 from meshflow.testing.chaos.faults import apply
 from meshflow.testing.chaos.hosts import Host, Hosts, run
-from meshflow.testing.chaos.schedule import CELLS, Fault
+from meshflow.testing.chaos.schedule import CELLS, REPLICA_CELLS, Fault
 from tests.patience import PATIENCE_S
-from tests.skips import LONG, STRESS, needs
+from tests.skips import LONG, STRESS, needs, needs_program
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, is_running
 
@@ -75,6 +75,32 @@ def test_every_fault_on_every_victim_loses_nothing(shell: RealMesh, fault: Fault
     need_sandbox()
     played = play(shell, 1, f"--fault={fault.value}")
     assert sorted(played) == sorted((fault.value, victim.value) for victim in CELLS[fault])
+
+
+def lose_hosts(shell: RealMesh, *arguments: str, timeout: float) -> list[dict]:
+    """The rows of an experiment with a replicated store in which every promise was kept."""
+    need_sandbox()
+    done = shell.cli("chaos", "--store", "replicated", "-o", "json", *arguments, timeout=timeout)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = json.loads(done.stdout)["items"]
+    for row in rows:
+        assert (row["refused"], len(row["pauses_s"]), len(row["repairs_s"])) == (0, row["rounds"], row["rounds"])
+    return rows
+
+
+@STRESS
+@needs_program("mongod")
+def test_runs_go_on_when_the_host_of_the_primary_goes_silent_and_returns_empty(shell: RealMesh) -> None:
+    (row,) = lose_hosts(shell, "--fault=wipe", "--victim=primary", timeout=3 * PATIENCE_S)
+    assert row["pauses_s"][0] > 1, "an election takes longer, so the measure has missed it"
+
+
+@LONG
+@needs_program("mongod")
+@pytest.mark.parametrize("fault", REPLICA_CELLS)
+def test_any_host_with_a_replica_may_be_lost_in_any_way(shell: RealMesh, fault: Fault) -> None:
+    rows = lose_hosts(shell, f"--fault={fault.value}", "--rounds=4", timeout=6 * PATIENCE_S)
+    assert sorted(row["victim"] for row in rows) == ["primary", "secondary"]
 
 
 def test_chaos_on_one_host_without_namespaces_loses_nothing(shell: RealMesh) -> None:

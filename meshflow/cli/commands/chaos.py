@@ -16,7 +16,7 @@ from meshflow.cli.base import command, hint, output_option
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing
 from meshflow.client.exit_codes import ExitCode
-from meshflow.testing.chaos.schedule import Fault, Victim, cells
+from meshflow.testing.chaos.schedule import CELLS, REPLICA_CELLS, Fault, Victim, cells
 from meshflow.testing.chaos.schedule import rounds as drawn
 
 if TYPE_CHECKING:
@@ -34,6 +34,13 @@ _VICTIMS = [victim.value for victim in Victim]
 @click.option(
     "--victim", "victims", multiple=True, type=click.Choice(_VICTIMS), help="Only this kind of node (repeatable)."
 )
+@click.option(
+    "--store",
+    type=click.Choice(["embedded", "replicated"]),
+    default="embedded",
+    show_default=True,
+    help="With `replicated`, three hosts keep the store, and whole hosts are lost. Needs root and mongod.",
+)
 @click.option("--keep", metavar="FOLDER", help="Save the history and the logs of all nodes in this folder.")
 @click.option("--here", is_flag=True, help="Use no namespaces, even as root.")
 @output_option
@@ -45,11 +52,12 @@ def chaos(
     minutes: float | None,
     faults: tuple[str, ...],
     victims: tuple[str, ...],
+    store: str,
     keep: str | None,
     here: bool,
     output: str,
 ) -> None:
-    """Start a test mesh of six nodes, cause failures in it, and check that nothing was lost or done twice.
+    """Start a test mesh, cause failures in it, and check that nothing was lost or done twice.
 
     If you are root, each node gets a virtual host (Linux namespaces). Otherwise all nodes use the loopback interface,
     without failures of the network. Your own mesh is not affected. Exit code 3: a promise was broken; 1: the test
@@ -61,20 +69,25 @@ def chaos(
 
     reason = "asked for with --here" if here else sandbox.unavailable_reason()
     skipped = impossible(in_sandbox=not reason)
-    chosen = cells([Fault(each) for each in faults], [Victim(each) for each in victims], list(skipped))
+    if is_replicated := store == "replicated":
+        _check_can_replicate(reason)
+    among = REPLICA_CELLS if is_replicated else CELLS
+    chosen = cells([Fault(each) for each in faults], [Victim(each) for each in victims], list(skipped), among)
     if reason:
         hint(f"note: no namespaces ({reason}); left out:")
         for fault, why in skipped.items():
             hint(f"  {fault.value}: {why}")
     if not chosen:
-        raise click.UsageError("this kind of node cannot have such a failure here")
+        raise click.UsageError(f"this kind of node cannot have such a failure here, with --store {store}")
     folder = Path(keep).absolute() if keep else Path(tempfile.mkdtemp(prefix="meshflow-chaos-"))
     if keep and folder.exists() and any(folder.iterdir()):
         raise click.UsageError(f"the folder {keep!r} is not empty")
     folder.mkdir(parents=True, exist_ok=True)
 
     def work() -> int:
-        return _run_experiment(folder, seed, chosen, rounds, minutes, output, is_sandbox=not reason)
+        return _run_experiment(
+            folder, seed, chosen, rounds, minutes, output, is_sandbox=not reason, is_replicated=is_replicated
+        )
 
     code = sandbox.run_here(work) if reason else sandbox.run_inside(work)
     if code and not (folder / HISTORY).exists():
@@ -86,6 +99,14 @@ def chaos(
     ctx.exit(code)
 
 
+def _check_can_replicate(no_sandbox_reason: str) -> None:
+    from meshflow.replication.mongod import find_program
+
+    find_program(Path(tempfile.gettempdir()))
+    if no_sandbox_reason:
+        raise click.UsageError(f"--store replicated needs namespaces, so that hosts can go silent: {no_sandbox_reason}")
+
+
 def _run_experiment(
     folder: Path,
     seed: int,
@@ -95,16 +116,23 @@ def _run_experiment(
     output: str,
     *,
     is_sandbox: bool,
+    is_replicated: bool,
 ) -> int:
     from meshflow.testing.chaos.checker import check
     from meshflow.testing.chaos.experiment import run_experiment
     from meshflow.testing.chaos.history import BrokenOff
-    from meshflow.testing.chaos.report import HEADS, cells_of, rows
+    from meshflow.testing.chaos.report import HEADS, REPLICA_HEADS, cells_of, replica_cells_of, rows
+
+    kind = None
+    if is_replicated:
+        from meshflow.testing.chaos.replicated import ReplicatedExperiment  # It imports pymongo.
+
+        kind = ReplicatedExperiment
 
     until = math.inf if minutes is None else time.monotonic() + 60 * minutes
     count = rounds if rounds is not None else len(chosen) if minutes is None else None
     selected = takewhile(lambda _: time.monotonic() <= until, islice(drawn(seed, chosen), count))
-    history = run_experiment(folder, selected, in_sandbox=is_sandbox, report=hint)
+    history = run_experiment(folder, selected, in_sandbox=is_sandbox, report=hint, kind=kind)
     problems = check(history)
     found = rows(history, problems)
     broken_off = "".join(event.reason for event in history if isinstance(event, BrokenOff))
@@ -112,6 +140,8 @@ def _run_experiment(
         items = [document("cell", None, **asdict(row)) for row in found]
         listed = [asdict(problem) | {"finding": problem.finding.value} for problem in problems]
         print_json(listing("chaos", items, seed=seed, is_sandbox=is_sandbox, problems=listed, broken_off=broken_off))
+    elif is_replicated:
+        table(REPLICA_HEADS, [replica_cells_of(row) for row in found])
     else:
         table(HEADS, [cells_of(row) for row in found])
     for problem in problems:

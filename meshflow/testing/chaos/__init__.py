@@ -2,6 +2,7 @@
 
 `schedule` chooses the faults and their victims. `sandbox` and `hosts` create hosts from network namespaces, or from
 folders if namespaces are not allowed. `faults` applies faults and proves them, with `delay` for slow frames. `plans`
-and `workflows` contain the workflows and their required results. `experiment` plays one round after another. `evidence`
-collects the events in a `history`, and `checker` judges only this history.
+and `workflows` contain the workflows and their required results. `experiment` plays one round after another, and
+`replicated` does so with a store on three hosts. `evidence` collects the events in a `history`; `checker` and `pauses`
+judge only this history.
 """

@@ -9,6 +9,8 @@ For every accepted run, and every other run in the store:
 3. Each task has one recorded end, from an attempt that was handed out and really ran.
 4. No task began before the tasks that it follows had completed their work, or ended before the tasks that it waits for.
 5. An `at_most_once` task began at most once.
+6. Each write of a task that the store has answered is in the store, and none is there twice.
+7. With a replicated store, it never stood still for longer than `MAX_PAUSE_S`, and the set became whole again.
 
 A fault without evidence that it was applied proves nothing, so it is also a finding. If an experiment was interrupted,
 missing observations are no findings.
@@ -28,21 +30,27 @@ from meshflow.testing.chaos.history import (
     Completed,
     Event,
     Found,
-    Healed,
     LoggedEnd,
     LoggedRunEnd,
     LoggedStart,
     Observed,
     Proved,
+    Repaired,
     Started,
+    Stored,
     Submitted,
+    Written,
 )
+from meshflow.testing.chaos.pauses import FaultWindow, fault_windows, pauses
 from meshflow.testing.chaos.plans import Plan
 
 COMPLETED, FAILED = "completed", "failed"
 
 ONCE_LOST = "it may run at most once"
 """The reason of a run that failed because such a task was lost."""
+
+MAX_PAUSE_S = 10.0
+"""The longest time for which the loss of a host may hold a run if the store is replicated."""
 
 _GRACE_S = 10.0
 """The time after the end of a fault in which it may still cost an attempt, because nodes first declare each other dead,
@@ -58,6 +66,10 @@ class Finding(Enum):
     """A thing that may exist once exists twice."""
     ORDER = "order"
     """A step came before a step that it must follow."""
+    STALLED = "stalled"
+    """A run stood still for too long."""
+    UNREPAIRED = "unrepaired"
+    """The set of replicas did not become whole again."""
     UNPROVED = "unproved"
     """There is no proof that a fault was applied."""
 
@@ -71,15 +83,6 @@ class Problem:
     run: str
     """Empty: the problem does not belong to a run."""
     text: str
-
-
-@dataclass(frozen=True, slots=True)
-class _FaultWindow:
-    """A fault, with its time."""
-
-    nodes: tuple[str, ...]
-    began_at: float
-    ended_at: float
 
 
 @dataclass(slots=True)
@@ -97,6 +100,8 @@ class _Run:
     observed: list[Observed] = field(default_factory=list)
     started: dict[str, list[Started]] = field(default_factory=lambda: defaultdict(list))
     completed: dict[str, list[Completed]] = field(default_factory=lambda: defaultdict(list))
+    written: list[Written] = field(default_factory=list)
+    stored: list[Stored] = field(default_factory=list)
     logs: dict[str, list[Claimed | LoggedStart | LoggedEnd | LoggedRunEnd]] = field(
         default_factory=lambda: defaultdict(list)
     )
@@ -112,7 +117,7 @@ class _Run:
 
 def check(history: Sequence[Event]) -> list[Problem]:
     """All broken promises in this history, in the order of its runs."""
-    windows = _fault_windows(history)
+    windows = fault_windows(history)
     problems = [
         Problem(finding, run.submitted.round, run.id, text)
         for run in _runs(history)
@@ -122,9 +127,10 @@ def check(history: Sequence[Event]) -> list[Problem]:
             *_check_tasks(run),
             *_check_order(run),
             *_check_once(run),
+            *_check_writes(run),
         )
     ]
-    return [*problems, *_check_faults(history)]
+    return [*problems, *_check_recovery(history), *_check_faults(history)]
 
 
 def _runs(history: Iterable[Event]) -> list[_Run]:
@@ -147,6 +153,10 @@ def _runs(history: Iterable[Event]) -> list[_Run]:
                 runs[event.run].started[event.task].append(event)
             case Completed() if event.run in runs:
                 runs[event.run].completed[event.task].append(event)
+            case Written() if event.run in runs:
+                runs[event.run].written.append(event)
+            case Stored() if event.run in runs:
+                runs[event.run].stored.append(event)
             case Claimed() | LoggedStart() | LoggedEnd() | LoggedRunEnd():
                 run = runs.get(event.run.partition("/")[0])
                 if run is not None:
@@ -157,13 +167,7 @@ def _runs(history: Iterable[Event]) -> list[_Run]:
 Verdict = tuple[Finding, str]
 
 
-def _fault_windows(history: Iterable[Event]) -> list[_FaultWindow]:
-    healed_at = {event.round: event.at for event in history if isinstance(event, Healed)}
-    applied = [event for event in history if isinstance(event, Applied)]
-    return [_FaultWindow(event.nodes, event.at, healed_at.get(event.round, math.inf)) for event in applied]
-
-
-def _check_end(run: _Run, windows: Sequence[_FaultWindow]) -> Iterable[Verdict]:
+def _check_end(run: _Run, windows: Sequence[FaultWindow]) -> Iterable[Verdict]:
     if not run.observed:
         if run.is_awaited:
             yield Finding.LOST, "it was accepted, and nobody has seen it since"
@@ -184,7 +188,7 @@ def _check_end(run: _Run, windows: Sequence[_FaultWindow]) -> Iterable[Verdict]:
         yield Finding.LOST, f"its answer is {last.answer!r:.200}, not {run.plan.answer!r:.200}"
 
 
-def _unexplained_loss(run: _Run, windows: Iterable[_FaultWindow]) -> str:
+def _unexplained_loss(run: _Run, windows: Iterable[FaultWindow]) -> str:
     """The reason why no fault can have cost this run its `at_most_once` task; empty: a fault can."""
     failed = [
         (log, entry)
@@ -272,6 +276,29 @@ def _check_once(run: _Run) -> Iterable[Verdict]:
         if len(run.started[task]) > 1:
             nodes = ", ".join(note.node for note in run.started[task])
             yield Finding.DOUBLED, f"{task} may run at most once, and began {len(run.started[task])} times, on {nodes}"
+
+
+def _check_writes(run: _Run) -> Iterable[Verdict]:
+    if run.written and run.is_read and not run.stored:
+        yield Finding.LOST, "its tasks have written values, and nobody has seen them since"
+    for stored in run.stored:
+        counts = Counter(stored.values)
+        for write in run.written:
+            if write.at < stored.at and not counts[write.value]:
+                yield Finding.LOST, f"the store lacks {write.value}, which it has confirmed to {write.task}"
+        for value, count in counts.items():
+            if count > 1:
+                yield Finding.DOUBLED, f"{value} was written once, and is in the store {count} times"
+
+
+def _check_recovery(history: Sequence[Event]) -> Iterable[Problem]:
+    for pause in pauses(history):
+        if pause.duration_s > MAX_PAUSE_S:
+            text = f"it stood still for {pause.duration_s:.1f} s; the limit is {MAX_PAUSE_S:g} s"
+            yield Problem(Finding.STALLED, pause.round, pause.run, text)
+    for event in history:
+        if isinstance(event, Repaired) and not event.is_whole:
+            yield Problem(Finding.UNREPAIRED, event.round, "", "not every host has a current replica again")
 
 
 def _check_faults(history: Iterable[Event]) -> Iterable[Problem]:

@@ -20,8 +20,13 @@ from meshflow.testing.chaos.history import (
     LoggedStart,
     Observed,
     Started,
+    Stored,
+    Written,
 )
+from meshflow.testing.chaos.plans import WRITTEN
 from meshflow.testing.chaos.steps import read_notes
+
+_NOTES: dict[str, type[Started | Completed | Written]] = {"start": Started, "complete": Completed, "write": Written}
 
 
 def logs_of(store: Store, run: RunId) -> list[Event]:
@@ -95,6 +100,13 @@ def observe(store: Store, run: RunId, by: str) -> Observed:
     return Observed(time.monotonic(), run, by, state.value, state.is_final, record.reason, str(answer), delay_s)
 
 
+def stored(store: Store, run: RunId) -> Stored:
+    """The values that the tasks of a run have appended."""
+    at = time.monotonic()
+    (field,) = store.perform([GetField(run, "data", WRITTEN)])
+    return Stored(at, run, tuple(field[1]) if isinstance(field, tuple) and field[0] else ())
+
+
 def marks(store: Store) -> dict[int, RunId]:
     """`{mark: run}` of all runs in the store."""
     (found,) = store.perform([ListRuns(workflows_only=True)])
@@ -102,8 +114,7 @@ def marks(store: Store) -> dict[int, RunId]:
     return {int(record.arguments["mark"]): record.run for record in found}
 
 
-def notes(folder: Path) -> Iterator[Started | Completed]:
+def notes(folder: Path) -> Iterator[Started | Completed | Written]:
     """The notes of the tasks, in the order of their writing."""
     for note in read_notes(folder):
-        kind = Started if note.pop("kind") == "start" else Completed
-        yield kind(**note)
+        yield _NOTES[note.pop("kind")](**note)

@@ -19,11 +19,23 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListNodes, ListRuns, RemoveRun, Sweep, Swept
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.store.base import Store
 from meshflow.store.sqlite import SqliteStore
 from meshflow.testing.chaos import evidence
 from meshflow.testing.chaos.faults import ActiveFault, apply
-from meshflow.testing.chaos.history import Applied, BrokenOff, Event, Found, Healed, Proved, Started, Submitted, write
-from meshflow.testing.chaos.hosts import Host, Hosts
+from meshflow.testing.chaos.history import (
+    Applied,
+    BrokenOff,
+    Completed,
+    Event,
+    Found,
+    Healed,
+    Proved,
+    Started,
+    Submitted,
+    write,
+)
+from meshflow.testing.chaos.hosts import DISK_BYTES, Host, Hosts
 from meshflow.testing.chaos.plans import plan_of
 from meshflow.testing.chaos.schedule import Fault, Round, Victim
 from meshflow.testing.chaos.steps import with_retries
@@ -34,18 +46,10 @@ HISTORY = "history.jsonl"
 RECOVERY_S = 90.0
 """The time from the end of a fault until all runs must have ended."""
 
-_POLL_S = 0.2
+POLL_S = 0.2
 
 _OWNERS, _WORKERS = ("owner1", "owner2"), ("worker1", "worker2")
-_SUBMITTER = "submitter"
-
-_HOSTS = (
-    ("store", ("store",), 1),
-    (_SUBMITTER, (_SUBMITTER,), 1),
-    *((name, ("workflow", "dag"), 1) for name in _OWNERS),
-    *((name, ("task",), 2) for name in _WORKERS),
-)
-"""Names, queues and slots. No run or task uses the queues of the first two."""
+SUBMITTER = "submitter"
 
 _SEEDS = 1_000_000
 """The number of possible arguments of a run."""
@@ -60,15 +64,21 @@ _TRANSIENT_ERRORS = (StoreUnavailable, NoMesh)
 
 
 def run_experiment(
-    folder: Path, rounds: Iterable[Round], *, in_sandbox: bool, report: Callable[[str], None]
+    folder: Path,
+    rounds: Iterable[Round],
+    *,
+    in_sandbox: bool,
+    report: Callable[[str], None],
+    kind: "type[Experiment] | None" = None,
 ) -> list[Event]:
     """Run an experiment with these rounds, and return its history, which is also written to `folder`. If an experiment
-    cannot continue, its history has a `BrokenOff`. `report` gets a line for each round."""
+    cannot continue, its history has a `BrokenOff`. `report` gets a line for each round. `kind` is a subclass of
+    `Experiment`; None: that class itself."""
     history: list[Event] = []
     experiment: Experiment | None = None
     number, what = 0, "begin"
     try:
-        with (experiment := Experiment(folder, history, in_sandbox=in_sandbox)):
+        with (experiment := (kind or Experiment)(folder, history, in_sandbox=in_sandbox)):
             for round_ in rounds:
                 number, what = round_.number, f"run round {round_.number} to its end"
                 report(experiment.run_experiment(round_))
@@ -88,6 +98,16 @@ def run_experiment(
 class Experiment:
     """A mesh, and the faults in it. Use it in a `with` block; `folder` gets the logs of all nodes."""
 
+    _PLAN: tuple[tuple[str, tuple[str, ...], int], ...] = (
+        ("store", ("store",), 1),
+        (SUBMITTER, (SUBMITTER,), 1),
+        *((name, ("workflow", "dag"), 1) for name in _OWNERS),
+        *((name, ("task",), 2) for name in _WORKERS),
+    )
+    """Names, queues and slots of the hosts. No run or task uses the queues of the first two."""
+
+    _DISK_BYTES = DISK_BYTES
+
     def __init__(self, folder: Path, history: list[Event], *, in_sandbox: bool) -> None:
         """All events are added to `history`.
 
@@ -95,15 +115,14 @@ class Experiment:
             ChaosFailed: such hosts are impossible here.
         """
         self._folder = folder
-        self._hosts = Hosts(folder, _HOSTS, in_sandbox=in_sandbox)
-        self._addresses = [host.address for host in self._hosts.all.values()]
+        self._hosts = Hosts(folder, self._PLAN, in_sandbox=in_sandbox, disk_bytes=self._DISK_BYTES)
         self._history = history
         self._mark = 0
         self._unread_rounds: deque[tuple[RunId, ...]] = deque()
         """The runs of the last rounds, whose logs have not been read yet."""
         self._abandoned: dict[RunId, None] = {}
         """Runs that have not ended in time. The experiment does not wait for them again."""
-        self._submitter = Submitter(self._hosts.all[_SUBMITTER], self._addresses, folder / "client.log", self._history)
+        self._submitter = Submitter(self._hosts.all[SUBMITTER], self._hosts.nodes, folder / "client.log", self._history)
         self._cleanup = ExitStack()
 
     def __enter__(self) -> "Experiment":
@@ -111,10 +130,10 @@ class Experiment:
             cleanup.enter_context(self._hosts)
             cleanup.callback(self._submitter.kill)
             self._submitter.start()
-            self._store = SqliteStore(self._hosts.store.store_path)
+            self._store = self._open_store(cleanup)
             cleanup.callback(self._store.close)
             self._mesh = self._open_mesh()
-            cleanup.callback(self._mesh.close)
+            cleanup.callback(lambda: self._mesh.close())
             self._cleanup = cleanup.pop_all()
         return self
 
@@ -128,6 +147,11 @@ class Experiment:
             ChaosFailed: the experiment cannot continue.
         """
         first = self._mark + 1
+        line = self._play(round_)
+        self._observe(range(first, self._mark + 1))
+        return f"round {round_.number}: {line}"
+
+    def _play(self, round_: Round) -> str:
         self._submit(round_, round_.before)
         time.sleep(round_.lead_s)
         victims = self._victims(round_)
@@ -141,9 +165,8 @@ class Experiment:
             fault.heal()
         self._history.append(Healed(time.monotonic(), round_.number))
         waited_s = self._await_end()
-        self._observe(range(first, self._mark + 1))
         what = f"{round_.fault.value} of {', '.join(fault.nodes) or 'nobody'} for {round_.hold_s:.1f} s"
-        return f"round {round_.number}: {what}; all had ended {waited_s:.1f} s later"
+        return f"{what}; all had ended {waited_s:.1f} s later"
 
     @property
     def unread(self) -> tuple[str, ...]:
@@ -155,11 +178,21 @@ class Experiment:
         while self._unread_rounds:
             self._read_logs()
 
+    def _open_store(self, cleanup: ExitStack) -> Store:
+        return SqliteStore(self._hosts.store.store_path)
+
+    def _reconnect(self) -> None:
+        """Give the clients the present addresses of the hosts."""
+        self._submitter.kill()
+        self._submitter.start()
+        self._mesh.close()
+        self._mesh = self._open_mesh()
+
     def _open_mesh(self) -> Mesh:
         config = Config()
-        key_file = str(self._hosts.key_file)
-        config.load_from_dict({"mesh": {"join": self._addresses, "key_file": key_file, "timeout_s": _TIMEOUT_S}})
-        return open_mesh(config.settings, environ=self._hosts.all[_SUBMITTER].environment)
+        key_file, addresses = str(self._hosts.key_file), [host.address for host in self._hosts.nodes]
+        config.load_from_dict({"mesh": {"join": addresses, "key_file": key_file, "timeout_s": _TIMEOUT_S}})
+        return open_mesh(config.settings, environ=self._hosts.all[SUBMITTER].environment)
 
     # --- the parts of a round ---
 
@@ -179,11 +212,13 @@ class Experiment:
             case Victim.STORE:
                 return [self._hosts.store]
             case Victim.SUBMITTER:
-                return [hosts[_SUBMITTER]]
+                return [hosts[SUBMITTER]]
             case Victim.OWNER:
                 return [hosts[_most_frequent(self._owners(), _OWNERS, round_.choice)]]
             case Victim.WORKER:
                 return [hosts[_most_frequent(self._busy(), _WORKERS, round_.choice)]]
+            case Victim.PRIMARY | Victim.SECONDARY:
+                raise AssertionError("the embedded store has no replicas")
 
     def _owners(self) -> list[str]:
         """For each open run, the name of the node that manages it."""
@@ -196,7 +231,7 @@ class Experiment:
         for note in evidence.notes(self._folder):
             if isinstance(note, Started):
                 running[note.execution] = note.node
-            else:
+            elif isinstance(note, Completed):
                 running.pop(note.execution, None)
         return list(running.values())
 
@@ -217,7 +252,7 @@ class Experiment:
             with suppress(StoreUnavailable):
                 if not self._open_runs() and self._submitter.is_idle():
                     return time.monotonic() - began
-            time.sleep(_POLL_S)
+            time.sleep(POLL_S)
         self._abandoned.update(dict.fromkeys(with_retries(self._open_runs)))
         return time.monotonic() - began
 
@@ -247,6 +282,7 @@ class Experiment:
         for run in self._unread_rounds[0]:
             self._history += with_retries(partial(evidence.logs_of, self._store, run))
             self._history.append(with_retries(partial(evidence.observe, self._store, run, "file")))
+            self._history.append(with_retries(partial(evidence.stored, self._store, run)))
             with_retries(partial(self._store.perform, [RemoveRun(run)]))
         self._unread_rounds.popleft()
         is_swept = False

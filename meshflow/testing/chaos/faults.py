@@ -109,7 +109,16 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
             prove, heal = _outage(hosts[0], probe)
         case Fault.DISK_FULL:
             prove, heal = _fill(hosts[0])
+        case Fault.WIPE | Fault.MOVE:
+            prove, heal = _vanish(hosts[0], hosts[0].wipe if fault is Fault.WIPE else hosts[0].move)
     return ActiveFault(names, prove, heal)
+
+
+def lose(fault: Fault, host: Host) -> ActiveFault:
+    """Apply a fault that takes away a whole host. Raises as `apply`."""
+    if fault is Fault.KILL:
+        return ActiveFault((host.name,), *_vanish(host, lambda: None))
+    return apply(fault, [host], 0, lambda: None)
 
 
 _Pair = tuple[Callable[[], Proof], Callable[[], object]]
@@ -136,12 +145,33 @@ def _kill(hosts: Sequence[Host]) -> _Pair:
     return prove, heal
 
 
-def _pause(host: Host) -> _Pair:
-    host.signal_all(signal.SIGSTOP)
+def _vanish(host: Host, change: Callable[[], object]) -> _Pair:
+    """A power cut, and `change` before the host returns. Packets are dropped first, because the kernel would tell the
+    peers of a killed process at once."""
+    prove_silence, end_silence = _drop(host, ("input", "output"), "")
+    pids = host.signal_all(signal.SIGKILL)
+    host.kill()
 
     def prove() -> Proof:
-        state = state_of(host.pid)
-        return state == "T", f"process {host.pid} is in state {state!r}"
+        is_silent, text = prove_silence()
+        left = [pid for pid in pids if state_of(pid)]
+        return is_silent and not left, f"{text}; {len(left)} of its {len(pids)} processes are left"
+
+    def heal() -> None:
+        change()
+        end_silence()
+        host.start()
+        host.await_ready()
+
+    return prove, heal
+
+
+def _pause(host: Host) -> _Pair:
+    pids = host.signal_all(signal.SIGSTOP)
+
+    def prove() -> Proof:
+        state, awake = state_of(host.pid), [pid for pid in pids if state_of(pid) in ("R", "S")]
+        return state == "T" and not awake, f"process {host.pid} is in state {state!r}; awake of {len(pids)}: {awake}"
 
     return prove, lambda: host.signal_all(signal.SIGCONT)
 
@@ -202,7 +232,7 @@ def _drop(host: Host, directions: Sequence[str], condition: str) -> _Pair:
 def _send_probes(host: Host) -> None:
     """Send packets between the host and the experiment, in both directions, so that there are some to drop."""
     run(*host.prefix, sys.executable, "-c", _PROBE, SWITCH, text="")
-    run(sys.executable, "-c", _PROBE, host.address.partition(":")[0], text="")
+    run(sys.executable, "-c", _PROBE, host.ip, text="")
 
 
 def _link_down(host: Host) -> _Pair:
@@ -250,7 +280,7 @@ def _refused_after_s(host: Host) -> float:
     """The time until the kernel of the host has refused a connection to a closed port."""
     began = time.monotonic()
     try:
-        socket.create_connection((host.address.partition(":")[0], _CLOSED_PORT), timeout=_ANSWER_S).close()
+        socket.create_connection((host.ip, _CLOSED_PORT), timeout=_ANSWER_S).close()
     except ConnectionRefusedError:
         return time.monotonic() - began
     except OSError:

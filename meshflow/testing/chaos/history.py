@@ -104,6 +104,8 @@ class Started:
     execution: str
     """An identifier of this execution."""
     node: str
+    work_s: float = 0.0
+    """The time for which it now works without the mesh."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,13 +120,41 @@ class Completed:
 
 
 @dataclass(frozen=True, slots=True)
+class Written:
+    """The store has answered that a task's value is appended, according to the task's own note."""
+
+    at: float
+    run: str
+    task: str
+    value: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """The values that the tasks of a run have appended were read from the store. The read began at `at`."""
+
+    at: float
+    run: str
+    values: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """The store shows the end of a run for the first time. It is watched only if it is replicated."""
+
+    at: float
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
 class Observed:
     """The state of a run was read."""
 
     at: float
     run: str
     by: str
-    """The source: the file of the store, or the mesh."""
+    """The source: the store itself (`file`), or the mesh."""
     state: str
     is_final: bool
     reason: str
@@ -164,6 +194,15 @@ class Healed:
 
 
 @dataclass(frozen=True, slots=True)
+class Repaired:
+    """After a fault, each host has a current replica again; or the wait for this was given up."""
+
+    at: float
+    round: int
+    is_whole: bool
+
+
+@dataclass(frozen=True, slots=True)
 class BrokenOff:
     """The experiment could not continue. This says nothing about the mesh."""
 
@@ -186,10 +225,14 @@ Event = (
     | LoggedRunEnd
     | Started
     | Completed
+    | Written
+    | Stored
+    | Ended
     | Observed
     | Applied
     | Proved
     | Healed
+    | Repaired
     | BrokenOff
 )
 
@@ -204,10 +247,14 @@ _KINDS: dict[str, type[Event]] = {
     "logged-run-end": LoggedRunEnd,
     "start": Started,
     "complete": Completed,
+    "write": Written,
+    "stored": Stored,
+    "end": Ended,
     "observe": Observed,
     "fault": Applied,
     "proof": Proved,
     "heal": Healed,
+    "repair": Repaired,
     "broken-off": BrokenOff,
 }
 _NAMES = {cls: kind for kind, cls in _KINDS.items()}
@@ -230,10 +277,7 @@ def from_line(line: str) -> Event:
         plan = content["plan"]
         orders = {name: {task: tuple(others) for task, others in plan[name].items()} for name in ("after", "joins")}
         content["plan"] = Plan(plan["answer"], orders["after"], orders["joins"], tuple(plan["once"]))
-    if kind is Applied:
-        content["nodes"] = tuple(content["nodes"])
-    if kind is BrokenOff:
-        content["unread"] = tuple(content["unread"])
+    content |= {name: tuple(value) for name, value in content.items() if isinstance(value, list)}
     event: Event = kind(**content)
     return event
 

@@ -11,6 +11,7 @@ only to processes that were started here, by their ids.
 import os
 import random
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -21,6 +22,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshflow.errors import UsageError
+from meshflow.network.mesh_key import make_key
 from meshflow.testing.chaos.steps import FOLDER_VARIABLE
 
 INTERFACE = "e0"
@@ -42,8 +44,15 @@ _RESERVED_PORTS = (20_000, 32_000)
 _READY_S = 30.0
 """The time limit for the start of a node, which takes half a second, or longer on a busy machine."""
 
-_DISK = "size=400m"
+DISK_BYTES = 400 * 1024**2
 """More than all runs of a round need, and small enough to be filled quickly."""
+
+_FOLDERS = ("home", "run", "state", "tmp")
+
+_MOVE_STEP, _MOVE_LIMIT = 10, 250
+"""A host that moves gets the address with the next number that ends in the same digit."""
+
+_COMMAND_S = 120.0
 
 _PACKAGE = Path(__file__).parents[3]
 
@@ -63,7 +72,7 @@ class Host:
     log: Path
     address: str
     is_namespace: bool
-    joins: tuple[str, ...] = ()
+    joins: "tuple[Host, ...]" = field(default=(), repr=False, compare=False)
     environment: dict[str, str] = field(default_factory=dict)
     node: "subprocess.Popen[bytes] | None" = None
 
@@ -71,6 +80,11 @@ class Host:
     def prefix(self) -> list[str]:
         """The beginning of a command that runs on this host."""
         return ["ip", "netns", "exec", self.name] if self.is_namespace else []
+
+    @property
+    def ip(self) -> str:
+        """Its address without the port."""
+        return self.address.partition(":")[0]
 
     @property
     def cable(self) -> str:
@@ -84,16 +98,21 @@ class Host:
         return self.node.pid
 
     @property
+    def state(self) -> Path:
+        """The state folder of its node."""
+        return self.folder / "state" / "default"
+
+    @property
     def store_path(self) -> Path:
         """The path of the embedded store of this host, which need not exist."""
-        return self.folder / "state" / "default" / "store.sqlite"
+        return self.state / "store.sqlite"
 
     def start(self) -> None:
         """Start the node, also after it has ended. `await_ready` waits for it."""
         command = [*self.prefix, sys.executable, "-P", "-m", "meshflow", "node", "--until-eof", "--name", self.name]
         command += ["--queues", ",".join(self.queues), "--slots", str(self.slots), "--bind", self.address]
-        for address in self.joins:
-            command += ["--join", address]
+        for other in self.joins:
+            command += ["--join", other.address]
         with self.log.open("ab") as log:
             self.node = subprocess.Popen(
                 command,
@@ -127,11 +146,42 @@ class Host:
             if pipe is not None:
                 pipe.close()
 
-    def signal_all(self, number: signal.Signals) -> None:
-        """Send a signal to the node and all its descendants."""
-        for pid in [self.pid, *descendants(self.pid)]:
+    def signal_all(self, number: signal.Signals) -> list[int]:
+        """Send a signal to the node and all its descendants. Returns their ids."""
+        pids = [self.pid, *descendants(self.pid)]
+        for pid in pids:
             with suppress(ProcessLookupError):  # A task process may end at any time
                 os.kill(pid, number)
+        return pids
+
+    def command(self, *arguments: str) -> None:
+        """Run a command of `meshflow` on this host.
+
+        Raises:
+            ChaosFailed: it has failed.
+        """
+        run(*self.prefix, sys.executable, "-P", "-m", "meshflow", *arguments, environment=self.environment)
+
+    def wipe(self) -> None:
+        """Empty the disk. Nothing may run on the host."""
+        self.save_server_log()
+        for each in _FOLDERS:
+            shutil.rmtree(self.folder / each)
+            (self.folder / each).mkdir(mode=0o700)
+
+    def move(self) -> None:
+        """Give the host another address. Nothing may run on it."""
+        network, _, number = self.ip.rpartition(".")
+        self.address = f"{network}.{(int(number) + _MOVE_STEP) % _MOVE_LIMIT}:{_PORT}"
+        run("ip", "-n", self.name, "-4", "addr", "flush", "dev", INTERFACE)
+        run("ip", "-n", self.name, "addr", "add", f"{self.ip}/24", "dev", INTERFACE)
+
+    def save_server_log(self) -> None:
+        """Add the log of its `mongod`, if it has one, to a file beside the log of its node."""
+        with suppress(FileNotFoundError):
+            text = (self.state / "replica" / "mongod.log").read_bytes()
+            with self.log.with_suffix(".mongod.log").open("ab") as file:
+                file.write(text)
 
 
 def descendants(pid: int) -> list[int]:
@@ -156,13 +206,13 @@ def state_of(pid: int) -> str:
     return "" if fields[0] in "ZX" else fields[0]
 
 
-def run(*command: str, text: str | None = None) -> str:
+def run(*command: str, text: str | None = None, environment: dict[str, str] | None = None) -> str:
     """The output of a program.
 
     Raises:
         ChaosFailed: the program has failed.
     """
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=30)
+    done = subprocess.run(command, input=text, capture_output=True, text=True, env=environment, timeout=_COMMAND_S)
     if done.returncode:
         raise ChaosFailed(f"`{' '.join(command)}` failed: {done.stderr.strip() or done.returncode}")
     return done.stdout
@@ -171,19 +221,28 @@ def run(*command: str, text: str | None = None) -> str:
 class Hosts:
     """All hosts. The first has the store. The others have no store, join through the first, and have its key."""
 
-    def __init__(self, folder: Path, plan: Sequence[tuple[str, tuple[str, ...], int]], *, in_sandbox: bool) -> None:
-        """`plan` is the name, the queues and the slots of each host's node. Nothing is started yet."""
+    def __init__(
+        self,
+        folder: Path,
+        plan: Sequence[tuple[str, tuple[str, ...], int]],
+        *,
+        in_sandbox: bool,
+        disk_bytes: int = DISK_BYTES,
+    ) -> None:
+        """`plan` is the name, the queues and the slots of each host's node; without queues, a host has no node. Nothing
+        is started yet."""
         self.in_sandbox = in_sandbox
         self.all: dict[str, Host] = {}
         self.key_file = folder / "mesh.key"
-        self._folder = folder
+        self.key = make_key()
+        self._folder, self._disk_bytes = folder, disk_bytes
         for number, (name, queues, slots) in enumerate(plan):
             self._make(number, name, queues, slots)
-        first = self.store
-        others = list(self.all.values())[1:]
-        for host in others:
+        self.nodes = [host for host in self.all.values() if host.queues]
+        """The hosts that have a node."""
+        for host in self.nodes[1:]:
             # A second address to join, so that a host may return while the first one is away.
-            host.joins = (first.address, *(other.address for other in others[:2] if other is not host))
+            host.joins = tuple(other for other in self.nodes[:3] if other is not host)
 
     @property
     def store(self) -> Host:
@@ -194,8 +253,8 @@ class Hosts:
         home = self._folder / "hosts" / name
         home.mkdir(parents=True, mode=0o700)
         if self.in_sandbox:
-            run("mount", "-t", "tmpfs", "-o", f"{_DISK},mode=0700", "tmpfs", str(home))
-        for each in ("home", "run", "state", "tmp"):
+            run("mount", "-t", "tmpfs", "-o", f"size={self._disk_bytes},mode=0700", "tmpfs", str(home))
+        for each in _FOLDERS:
             (home / each).mkdir(mode=0o700)
         address = f"10.213.88.{number + 1}:{_PORT}" if self.in_sandbox else f"127.0.0.1:{free_port()}"
         log = self._folder / f"{name}.log"
@@ -220,11 +279,11 @@ class Hosts:
             if self.in_sandbox:
                 self._cable()
             self._share_key()
-            for host in self.all.values():
+            for host in self.nodes:
                 host.start()
                 if host is self.store:
                     host.await_ready()
-            for host in list(self.all.values())[1:]:
+            for host in self.nodes[1:]:
                 host.await_ready()
         except BaseException:
             self.close()
@@ -239,6 +298,7 @@ class Hosts:
         for host in self.all.values():
             if host.node is not None:
                 host.kill()
+            host.save_server_log()
 
     def _cable(self) -> None:
         run("ip", "link", "add", BRIDGE, "address", _BRIDGE_MAC, "type", "bridge")
@@ -248,17 +308,15 @@ class Hosts:
             run("ip", "netns", "add", host.name)
             run("ip", "link", "add", host.cable, "type", "veth", "peer", "name", INTERFACE, "netns", host.name)
             run("ip", "link", "set", host.cable, "master", BRIDGE, "up")
-            run("ip", "-n", host.name, "addr", "add", f"{host.address.partition(':')[0]}/24", "dev", INTERFACE)
+            run("ip", "-n", host.name, "addr", "add", f"{host.ip}/24", "dev", INTERFACE)
             run("ip", "-n", host.name, "link", "set", INTERFACE, "up")
             run("ip", "-n", host.name, "link", "set", "lo", "up")
 
     def _share_key(self) -> None:
         """Give all hosts the same key, in a file that was created explicitly, because only such a key admits other
         hosts."""
-        from meshflow.network.mesh_key import make_key
-
         self.key_file.touch(0o600)
-        self.key_file.write_text(make_key().text() + "\n", "ascii")
+        self.key_file.write_text(self.key.text() + "\n", "ascii")
 
 
 def free_port() -> int:

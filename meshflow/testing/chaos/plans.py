@@ -12,6 +12,9 @@ from dataclasses import dataclass, field
 PART_COUNT = 5
 LINK_COUNT = 4
 SUB_DAG_COUNT = 3
+WRITER_COUNT = 6
+WRITTEN = "written"
+"""The field to which the tasks of `writes` append."""
 LARGE_BYTES = 10 * 1000 * 1000
 FAILURE_COUNT = 2
 """The number of failures of the task in `retries` before it works."""
@@ -84,6 +87,12 @@ def _once(seed: int) -> Plan:
     return Plan(str(seed + 3), after, once=("main:1/only",))
 
 
+def _writes(seed: int) -> Plan:
+    chain = [*(f"main:1/write{number}" for number in range(WRITER_COUNT)), "main:1/tell"]
+    after: dict[str, tuple[str, ...]] = {chain[0]: ()}
+    return Plan(str(seed + WRITER_COUNT), after | {task: (before,) for before, task in itertools.pairwise(chain)})
+
+
 _PLANS: dict[str, Callable[[int], Plan]] = {
     "sums": _sums,
     "appends": _appends,
@@ -91,7 +100,9 @@ _PLANS: dict[str, Callable[[int], Plan]] = {
     "large": _large,
     "retries": _retries,
     "once": _once,
+    "writes": _writes,
 }
+"""Each kind is a file in `workflows/`."""
 
-KINDS = tuple(_PLANS)
-"""The workflows of the mix; each is a file in `workflows/`."""
+KINDS = tuple(kind for kind in _PLANS if kind != "writes")
+"""The workflows of the mix. The tasks of `writes` need a store that is back within seconds."""

@@ -1,16 +1,29 @@
 """The result of an experiment: a row for each cell, with the problems."""
 
+import statistics
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from meshflow.testing.chaos.checker import Finding, Problem
-from meshflow.testing.chaos.history import Accepted, Applied, BrokenOff, Event, Observed, Refused, Submitted
+from meshflow.testing.chaos.history import (
+    Accepted,
+    Applied,
+    BrokenOff,
+    Event,
+    Healed,
+    Observed,
+    Refused,
+    Repaired,
+    Submitted,
+)
+from meshflow.testing.chaos.pauses import pauses
 
 _NOT_APPLIED = ("not applied", "-")
 """The cell for problems before the fault of an incomplete round."""
 
 HEADS = ("FAULT", "VICTIM", "ROUNDS", "RUNS", "REFUSED", "LOST", "DOUBLED", "OTHER", "WORST DELAY")
+REPLICA_HEADS = (*HEADS[:-1], "MEDIAN PAUSE", "WORST PAUSE", "WORST REPAIR")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +40,13 @@ class Row:
     lost: int
     doubled: int
     other: int
-    """The number of wrong orders, and of faults without a proof."""
+    """The number of all other problems."""
     worst_delay_s: float
     """The longest time from the submission of a run to its end."""
+    pauses_s: tuple[float, ...] = ()
+    """With a replicated store: for each round, the longest time for which one of its runs stood still."""
+    repairs_s: tuple[float, ...] = ()
+    """With a replicated store: for each round, the time from the return of the host until the set was whole."""
 
 
 def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
@@ -46,6 +63,13 @@ def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
             cell = cell_of[round_of_mark[accepted[event.run]]]
             delays[cell] = max(delays[cell], event.delay_s)
     found = [(cell_of[problem.round], problem.finding) for problem in problems]
+    pause_of: dict[int, float] = defaultdict(float)
+    for pause in pauses(history):
+        pause_of[pause.round] = max(pause_of[pause.round], pause.duration_s)
+    healed_at = {event.round: event.at for event in history if isinstance(event, Healed)}
+    repair_of = {
+        each.round: round(each.at - healed_at[each.round], 3) for each in history if isinstance(each, Repaired)
+    }
 
     def count(cell: tuple[str, str], marks: Iterable[int]) -> int:
         return sum(cell_of[round_of_mark[mark]] == cell for mark in marks)
@@ -61,8 +85,10 @@ def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
             refused=count(cell, refused),
             lost=problems_of(cell, Finding.LOST),
             doubled=problems_of(cell, Finding.DOUBLED),
-            other=problems_of(cell, Finding.ORDER, Finding.UNPROVED),
+            other=problems_of(cell, *(set(Finding) - {Finding.LOST, Finding.DOUBLED})),
             worst_delay_s=delays[cell],
+            pauses_s=tuple(seconds for number, seconds in pause_of.items() if cell_of[number] == cell),
+            repairs_s=tuple(seconds for number, seconds in repair_of.items() if cell_of[number] == cell),
         )
         for cell in dict.fromkeys(cell_of.values())
     ]
@@ -72,3 +98,9 @@ def cells_of(row: Row) -> list[str]:
     """A row as texts, under `HEADS`."""
     numbers = (row.rounds, row.runs, row.refused, row.lost, row.doubled, row.other)
     return [row.fault, row.victim, *map(str, numbers), f"{row.worst_delay_s:.1f} s"]
+
+
+def replica_cells_of(row: Row) -> list[str]:
+    """A row as texts, under `REPLICA_HEADS`."""
+    times = ((statistics.median, row.pauses_s), (max, row.pauses_s), (max, row.repairs_s))
+    return [*cells_of(row)[:-1], *(f"{pick(values):.1f} s" if values else "-" for pick, values in times)]

@@ -9,7 +9,7 @@ Invariants:
 
 import random
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -45,6 +45,10 @@ class Fault(Enum):
     """The disk of the host is full."""
     KILL_ALL = "kill-all"
     """SIGKILL for all nodes; all are started again."""
+    WIPE = "wipe"
+    """The host is killed, and returns with an empty disk."""
+    MOVE = "move"
+    """The host is killed, and returns at another address."""
 
 
 class Victim(Enum):
@@ -60,6 +64,10 @@ class Victim(Enum):
     """The node of the host that holds the embedded store."""
     ALL = "all"
     """Every node, or none if there is no fault."""
+    PRIMARY = "primary"
+    """The whole host that has the primary of a replicated store."""
+    SECONDARY = "secondary"
+    """One of the two other hosts with a replica."""
 
 
 _ONE_NODE = (Victim.OWNER, Victim.WORKER, Victim.STORE, Victim.SUBMITTER)
@@ -80,6 +88,11 @@ CELLS: dict[Fault, tuple[Victim, ...]] = {
     Fault.KILL_ALL: (Victim.ALL,),
 }
 """The possible victims of each fault."""
+
+REPLICA_CELLS: dict[Fault, tuple[Victim, ...]] = dict.fromkeys(
+    (Fault.KILL, Fault.PAUSE, Fault.PARTITION, Fault.WIPE, Fault.MOVE), (Victim.PRIMARY, Victim.SECONDARY)
+)
+"""The same with a replicated store."""
 
 NETWORK = (Fault.PARTITION, Fault.ONE_WAY, Fault.LOSS, Fault.LINK_DOWN, Fault.SLOW_LINK, Fault.DELAY)
 """Faults that need a separate network for each host."""
@@ -116,13 +129,16 @@ class Round:
 
 
 def cells(
-    faults: Sequence[Fault] = (), victims: Sequence[Victim] = (), skipped: Sequence[Fault] = ()
+    faults: Sequence[Fault] = (),
+    victims: Sequence[Victim] = (),
+    skipped: Sequence[Fault] = (),
+    among: Mapping[Fault, Sequence[Victim]] = CELLS,
 ) -> list[tuple[Fault, Victim]]:
     """The cells of an experiment. If `faults` or `victims` is empty, all are used. `skipped` are the faults that are
     impossible here."""
     return [
         (fault, victim)
-        for fault, possible in CELLS.items()
+        for fault, possible in among.items()
         for victim in possible
         if fault not in skipped and (not faults or fault in faults) and (not victims or victim in victims)
     ]

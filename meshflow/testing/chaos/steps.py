@@ -42,17 +42,23 @@ def folder() -> Path:
     return Path(os.environ[FOLDER_VARIABLE])
 
 
-def noted(step: Step) -> Step:
+def noted(step: Step, *, is_short: bool = False) -> Step:
     """The same step with a note before and after it, and a pause between them."""
 
     def run(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
         execution = os.urandom(6).hex()
-        _note("start", execution, context)
-        time.sleep(random.uniform(*(_LONG_S if random.random() < _LONG_SHARE else _SHORT_S)))
+        work_s = random.uniform(*(_SHORT_S if is_short or random.random() >= _LONG_SHARE else _LONG_S))
+        _note("start", context, execution=execution, work_s=work_s)
+        time.sleep(work_s)
         step(data, store, signal, context)
-        _note("complete", execution, context)
+        _note("complete", context, execution=execution)
 
     return run
+
+
+def note_write(value: str, context: TaskContext) -> None:
+    """Note that the store has answered the write of this value."""
+    _note("write", context, value=value)
 
 
 def with_retries(ask: Callable[[], T], errors: tuple[type[Exception], ...] = (StoreUnavailable,)) -> T:
@@ -105,14 +111,14 @@ def read_notes(where: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.rpartition("\n")[0].splitlines()]
 
 
-def _note(kind: str, execution: str, context: TaskContext) -> None:
+def _note(kind: str, context: TaskContext, **fields: object) -> None:
     note = {
         "kind": kind,
         "at": time.monotonic(),
         "run": context.workflow_id,
         "task": _task(context),
-        "execution": execution,
         "node": context.worker_hostname,
+        **fields,
     }
     append(folder() / NOTES, json.dumps(note))
 

@@ -27,9 +27,9 @@ class Submitter:
     """The process of the client, from the view of the experiment. A thread adds the result of each submission to
     `history`."""
 
-    def __init__(self, host: Host, joins: Sequence[str], log: Path, history: list[Event]) -> None:
+    def __init__(self, host: Host, joins: Sequence[Host], log: Path, history: list[Event]) -> None:
         self._host = host
-        self._joins = ",".join(joins)
+        self._joins = joins
         self._log = log
         self._history = history
         self._lock = threading.Lock()
@@ -45,7 +45,7 @@ class Submitter:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                env={**self._host.environment, "MESHFLOW_MESH__JOIN": self._joins},
+                env={**self._host.environment, "MESHFLOW_MESH__JOIN": ",".join(each.address for each in self._joins)},
                 cwd=self._host.folder,
                 text=True,
                 start_new_session=True,
