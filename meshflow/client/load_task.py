@@ -20,6 +20,7 @@ from datetime import date
 from pathlib import Path
 from typing import Any
 
+from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
@@ -134,6 +135,8 @@ class LoadTask(BaseTask):
         self.row = {name: store.get(name) for name in self.row}
         with working_in(self._folder), replay_variables(self._variables):
             result = self._pack()
+        if result.shared_output:
+            print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
             try:
                 with Session() as client:
@@ -155,6 +158,7 @@ class LoadTask(BaseTask):
         _check_dags(wire.decode(WorkflowSpec, stored), result.spec)
         defaults = {name: value for name, value in result.arguments.items() if value != self._first_arguments.get(name)}
         requests: list[Request] = [SetFields(run, "data", defaults)] if defaults else []
+        requests += [PutBlob(run, SHARED, os.fsencode(result.shared_output))] if self.row else []
         blobs = {f"dag/{name}": wire.encode(definition) for name, definition in result.dags.items()}
         if sum(map(len, blobs.values())) > _MAX_INLINE_BYTES:
             requests, blobs = [*requests, *(PutBlob(run, key, data) for key, data in blobs.items())], {}
@@ -204,7 +208,7 @@ class LoadFunction(LoadTask):
     def _pack(self) -> Submission:
         workflow = Workflow.from_function(self._function, clear_data_store=self._clears)
         code = CodeSource(*pickler.loads(self._code))
-        return pack(workflow, {**self._arguments, **self.row}, base_folder=self._folder, code=code)
+        return pack(workflow, {**self._arguments, **self.row}, base_folder=self._folder, code=code, row=self.row)
 
 
 class LoadScript(LoadTask):
@@ -249,7 +253,7 @@ class LoadScript(LoadTask):
             arguments = pickler.loads(self._arguments)
         workflow = Workflow(clear_data_store=self._clears)
         workflow.load_script(script, {**arguments, **self.row})
-        return pack(workflow, warm=self._is_warm, base_folder=self._folder)
+        return pack(workflow, warm=self._is_warm, base_folder=self._folder, row=self.row)
 
 
 def main(result_path: str) -> None:
@@ -258,7 +262,8 @@ def main(result_path: str) -> None:
     result: Any
     try:
         packed = task.pack_in_process(folder)
-        result = Submission(packed.spec, packed.dags, packed.arguments)  # The rest belongs to this process.
+        # The rest belongs to this process.
+        result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output)
     except MeshflowError as problem:
         result = str(problem)
         if (cause := problem.__cause__) is not None:

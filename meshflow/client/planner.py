@@ -264,7 +264,7 @@ class _DagPlanner:
             why = "its outputs have no names" if values is not None else "its result is more than its files"
             self._findings[number] = Prospect.RUN, f"it cannot be adopted, because {why}"
             return None
-        outputs, missing = receipt.existing_outputs()
+        outputs, missing, remark = receipt.existing_outputs()
         if missing:
             self._findings[number] = Prospect.RUN, f"missing: {format_keys(missing, 3)}"
             return None
@@ -274,9 +274,10 @@ class _DagPlanner:
             return result
         if not self._is_dry:
             used = adoption.assumed_dependencies(step, data, self._document, self._code, self._modules)
+            used += adoption.linked_dependencies(receipt.storage, receipt.inputs)
             receipt.save(result, used, "adopted")
         doubt = reason if receipt.latest is not None else receipt.age_warning(outputs)
-        self._findings[number] = Prospect.ADOPTED, doubt and f"although {doubt}"
+        self._findings[number] = Prospect.ADOPTED, "; ".join(filter(None, (doubt and f"although {doubt}", remark)))
         return result
 
     @property

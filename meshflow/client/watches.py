@@ -35,7 +35,7 @@ def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: floa
     if isinstance(max_parallel, bool) or not isinstance(max_parallel, int) or max_parallel < 1:
         raise UsageError(f"max_parallel is {max_parallel!r}, but must be a whole number, 1 or more")
     if ready is not None:
-        _check_marker(ready, pattern.wildcards)
+        _check_marker(ready, pattern.wildcards, folder)
     elif text.endswith("/"):
         raise UsageError("nobody can see when a folder is complete; name a marker beside it: --ready '$sample.done'")
     try:
@@ -47,12 +47,16 @@ def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: floa
     )
 
 
-def _check_marker(ready: str, names: Collection[str]) -> None:
+def _check_marker(ready: str, names: Collection[str], folder: str) -> None:
     marker = Template(ready)
     if not marker.is_valid() or "*" in ready or not marker.get_identifiers():
         raise UsageError(f"the marker {ready!r} needs a placeholder and no star; use single quotes: '$sample.done'")
     if unknown := [name for name in marker.get_identifiers() if name not in names]:
         raise UsageError(f"the marker {ready!r} has the placeholder {unknown[0]!r}, which the watched files lack")
+    above, _, rest = ready.partition(f"{os.path.basename(folder)}/")
+    is_from_outside = rest and above[:1] not in ("/", ".") and f"{folder}/".endswith(f"/{ready.removesuffix(rest)}")
+    if is_from_outside and not os.path.isdir(os.path.join(folder, ready.partition("/")[0])):
+        raise UsageError(f"a marker is searched beside each file, so {ready!r} would never be found; write {rest!r}")
 
 
 def row_names(watch: FolderWatch) -> tuple[str, ...]:

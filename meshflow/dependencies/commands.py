@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.paths import dependency_name
-from meshflow.protocol.dependencies import FILE
+from meshflow.protocol.dependencies import FILE, FOLDER
 
 _SCRIPTS = (
     *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
@@ -54,6 +54,9 @@ _PATTERN = re.compile(r"(?:[\w~/.][\w./*-]*)?\*[\w*-]*\.[A-Za-z]\w*|[\w~/.][\w./
 _PROGRAM = re.compile(r"\w[\w.+-]*")
 _PYTHON = re.compile(r"python[\d.]*|ipython|jupyter.*|papermill|.*\.py")
 _IMPORTED = re.compile(r"(?:import|from) +\.*([\w.]+)")
+_IMPORT_LINE = re.compile(r"\b(?:import|from) +([\w., ]+)")
+_RUN_MODULE = re.compile(r"""\s-[A-Za-z]?m[ '"]*([A-Za-z_$][\w{}]*)""")
+_PYTHON_PATH = re.compile(r"""\bPYTHONPATH=("[^"]*"|'[^']*'|[^\s;&|]+)""")
 _SOURCED = re.compile(r"""(?:^|[;&|{(]|\b(?:then|do|else))[ \t]*(?:\.|source)[ \t]+([^;&|\n#]+)""", re.MULTILINE)
 _PERL_USE = re.compile(r"\b(?:use|require) +([^;]{1,200});")
 _BELOW_SCRIPT = re.compile(r"""(?:[)}`]|\$[\w:]+)"?/([\w./-]+)""")
@@ -148,6 +151,7 @@ def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[st
         reader.add_path(argument)
         reader.add_text(argument, is_shell=is_shell)
     reader.add_outputs(shlex.join(arguments))
+    reader.add_modules(" ".join(arguments))
     reader.add_related()
     return reader
 
@@ -155,6 +159,12 @@ def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[st
 def _sourced_files(text: str) -> list[str]:
     """The paths that a shell script reads with `.` or `source`."""
     return [name for rest in _SOURCED.findall(text) for name in _BELOW_SCRIPT.findall(rest) or _WORD.findall(rest)[:1]]
+
+
+def _imported_names(text: str) -> list[str]:
+    """The top modules and packages that a text may import."""
+    words = (word for line in _IMPORT_LINE.findall(text) for word in line.replace(",", " ").split())
+    return [name for word in words if (name := word.partition(".")[0])]
 
 
 def _absolute_words(path: str) -> list[str]:
@@ -255,6 +265,29 @@ class _CommandParser:
     def add_outputs(self, text: str) -> None:
         for word in _OUTPUT.findall(text):
             self.referenced.outputs.update(dict.fromkeys(self._resolve(word.strip("\"'"))))
+
+    def add_modules(self, command: str) -> None:
+        """Add the modules that Python finds through `PYTHONPATH` or `-m`. A package counts as a whole."""
+        scripts = [path for path in self.referenced.code if dependency_name(path) or "/meshflow-step-" in path]
+        text = "\n".join([command, *map(_read_text, scripts)])
+        lists = [self._environment.get("PYTHONPATH", ""), *(each.strip("\"'") for each in _PYTHON_PATH.findall(text))]
+        started = _RUN_MODULE.findall(text)
+        roots = [path for each in lists for word in each.split(":") for path in self._resolve(word)]
+        roots = [*filter(dependency_name, dict.fromkeys([*roots, *(self._folders if started else ())]))]
+        if not roots:
+            return
+        if any(name[0] == "$" for name in started):
+            started += [value.partition(".")[0] for value in _VALUE.findall(command)]
+        names, seen = [*started, *_imported_names(text)], {"meshflow"}
+        for name in names:
+            for root in roots if name not in seen else ():
+                is_package = "/" not in name and states.kind_of(states.status_of(f"{root}/{name}")) == FOLDER
+                below = islice(states.walk(f"{root}/{name}"), _MAX_LISTED) if is_package else ()
+                for path in (f"{root}/{name}.py", *(entry.path for entry in below)):
+                    if path.endswith(".py") and self._is_file(path):
+                        self._add_code(path)
+                        names += _imported_names(_read_text(path))
+            seen.add(name)
 
     def add_related(self) -> None:
         """Add the files to which the named ones lead."""

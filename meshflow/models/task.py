@@ -387,6 +387,10 @@ class BaseTask:
         name has changed."""
         return False
 
+    def merged_outputs(self, arguments: Mapping[str, object], *, follows_map: bool) -> list[str]:
+        """The files into which it merges many others, if these arguments of the workflow tell their names."""
+        return []
+
     @staticmethod
     def check_order(workflow: str, dags: Sequence[Any], arguments: Mapping[str, Any]) -> None:
         """Refuse a workflow with these `Dag`s if a task reads files too early. One task with `declared_inputs` is asked

@@ -5,10 +5,12 @@ duplicate names, dags without a schema, objects that cannot be pickled, and miss
 """
 
 import os
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -62,6 +64,8 @@ class Submission:
     """How task processes import from the snapshot."""
     import_context: Callable[[], AbstractContextManager[object]] = field(default=nullcontext, compare=False, repr=False)
     """Within its block, this process can import the modules of the script."""
+    shared_output: str = ""
+    """For a run of a watch: a merged file that the runs for other files write too; empty: there is none."""
 
     @property
     def has_needs(self) -> bool:
@@ -104,6 +108,7 @@ def pack(
     program_code: CodeSource | None = None,
     code: CodeSource | None = None,
     deferred: Sequence[str] = (),
+    row: Mapping[str, object] = MappingProxyType({}),
 ) -> Submission:
     """Prepare `workflow` for a run with `arguments` (None: the arguments with which it was loaded).
 
@@ -112,6 +117,7 @@ def pack(
     `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from
     the `Recipe` of a function that another process has packed; None: it is a function or script of this process.
     `deferred` names arguments that each run of a schedule gets later. Then workflow functions are not called.
+    `row` has these arguments in such a run.
 
     Raises:
         WorkflowArgumentError: an argument is missing, cannot be converted, or is none of those that functions take.
@@ -158,9 +164,24 @@ def pack(
         imported=_imported_paths(code),
     )
     recipe = Recipe(workflow, given, base_folder, code)
+    shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
     return Submission(
-        spec, definitions, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context
+        spec, definitions, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context, shared
     )
+
+
+def _shared_output(dags: Sequence[Dag], arguments: Mapping[str, Any], row: Mapping[str, object]) -> str:
+    """A merged file whose name has no value of the row as a word or a number of its own."""
+    texts = {str(value) for name in row for value in (row[name], arguments.get(name, row[name]))}
+    ends = {text: r"\d" if text.isdigit() else r"[^\W_]" for text in texts}
+    own = re.compile("|".join(f"(?<!{end})0*{re.escape(text)}(?!{end})" for text, end in ends.items()))
+    for dag in dags:
+        tasks = dag.tasks
+        behind_maps = {edge.child for edge in dag.edges if tasks[edge.parent].splits is not None}
+        for index, task in enumerate(tasks):
+            for key in filterfalse(own.search, task.merged_outputs(arguments, follows_map=index in behind_maps)):
+                return key
+    return ""
 
 
 def _check_arguments(workflow: Workflow, given: Mapping[str, Any], deferred: Sequence[str]) -> None:

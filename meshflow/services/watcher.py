@@ -15,6 +15,7 @@ from meshflow.core.upkeep.schedules import definition_keys, meta_of, run_record
 from meshflow.core.upkeep.watches import (
     EXISTING,
     REPORT_S,
+    SHARED,
     STATUS,
     Arrivals,
     Delivery,
@@ -84,6 +85,7 @@ class Watcher:
         self._folder, self._arrivals = WatchedFolder(found), Arrivals(found.quiet_s)
         self._last_run = wire.decode(WatchStatus, status).last_run if isinstance(status, bytes) else None
         self._status = WatchStatus(node, 0.0)
+        self._may_overlap = False
 
     def turn(self) -> float:
         """Look at the folder, and start the runs that are due. Returns the seconds until the next turn."""
@@ -126,11 +128,12 @@ class Watcher:
         if not isinstance(record, RunRecord) or record.state is not State.COMPLETED or not isinstance(runs, tuple):
             return 0
         own = [run for run in runs if run.scheduled_by == watch]
+        limit = self._limit([run.run for run in own])
         keys = [*self._folder.row(names[0])]
         busy = {tuple(run.arguments.get(key) for key in keys) for run in own}
         chosen: list[str] = []
         for name in names:
-            if len(own) + len(chosen) >= self._watch.max_parallel:
+            if len(own) + len(chosen) >= limit:
                 break
             if (values := tuple(self._folder.row(name).values())) not in busy:  # The later run must end last.
                 busy.add(values)
@@ -144,6 +147,13 @@ class Watcher:
                 self._create_run(run, self._folder.row(name), note)
                 self._arrivals.note_done(name, version)
         return len(names) - len(chosen)
+
+    def _limit(self, open_runs: Sequence[RunId]) -> int:
+        """The number of runs that may be open, by what the latest ones have told (`SHARED`)."""
+        asked = [GetBlob(run, SHARED) for run in {*open_runs[-1:], self._last_run} if run is not None]
+        if notes := [note for note in (self._mesh.perform(asked) if asked else ()) if isinstance(note, bytes)]:
+            self._may_overlap = not any(notes)
+        return self._watch.max_parallel if self._may_overlap else 1
 
     def _create_run(self, run: RunId, row: Mapping[str, str], note: PutBlob) -> None:
         now = time.time()

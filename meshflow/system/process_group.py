@@ -40,6 +40,9 @@ GRACE_S = 2.0
 """Seconds between SIGTERM and SIGKILL: enough to close files, short enough for a user who waits for a stop. The node
 gives the task itself more time, because it must remove folders after its command has ended."""
 
+_LINGER_S = 5.0
+"""A warning tells if processes in the background keep the output open for so long after the shell has exited."""
+
 _CHUNK_BYTES = 65536
 """The capacity of a pipe on Linux, so that one read can empty it."""
 
@@ -171,7 +174,10 @@ class ProcessGroup:
         try:
             if stop is not None:
                 self._watch(stop.fileno, partial(self._note_stop, stop))
-            self._serve(self._is_complete, math.inf if limit_s is None else limit_s)
+            limit_at = math.inf if limit_s is None else time.monotonic() + limit_s
+            self._serve(lambda: self._has_exited, limit_at - time.monotonic())
+            if not self._is_complete():
+                self._await_background(limit_at)
         finally:
             if stop is not None and stop.fileno in self._handlers:
                 self._forget(stop.fileno)
@@ -180,6 +186,15 @@ class ProcessGroup:
         self._is_over = True
         code = self._process.wait()
         return self._report_signal(-code) if code < 0 and self._report_signal else code
+
+    def _await_background(self, limit_at: float) -> None:
+        self._serve(self._is_complete, min(_LINGER_S, limit_at - time.monotonic()))
+        if not self._is_complete() and time.monotonic() < limit_at:
+            _log.warning(
+                "the command has ended, but the task waits for a process in the background that still has its output; "
+                "end this process, or start it with >/dev/null 2>&1"
+            )
+            self._serve(self._is_complete, limit_at - time.monotonic())
 
     def _is_complete(self) -> bool:
         return self._has_exited and not self._sinks

@@ -3,7 +3,8 @@ commands or its function name."""
 
 import dis
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import pairwise
 from types import FunctionType
 
@@ -19,6 +20,8 @@ from meshflow.protocol.dependencies import FILE, POSSIBLE, Dependency, Kind
 from meshflow.tasks.command_step import CommandStep
 from meshflow.tasks.shell_task import ShellTask
 from meshflow.tasks.step import Step
+from meshflow.volumes import hdf5_links
+from meshflow.volumes.storage import Storage
 
 _WORKING_FOLDER = "/meshflow-step-adopted"
 """It does not exist, and paths in it are no dependencies."""
@@ -50,6 +53,17 @@ def assumed_dependencies(
     for name in modules if has_python else ():
         module = Dependency(Kind.MODULE, name, "", POSSIBLE)
         found.append(module._replace(state=current_state(module, code)))
+    return found
+
+
+def linked_dependencies(storage: Storage, inputs: Iterable[str]) -> list[Dependency]:
+    """The files to which its HDF5 inputs lead."""
+    found: list[Dependency] = []
+    for key in inputs if storage.folder is not None else ():
+        with suppress(OSError):
+            found += hdf5_links.dependencies_of(
+                [f"{storage.folder}/{key}"] if key.endswith(hdf5_links.SUFFIXES) else []
+            )
     return found
 
 

@@ -3,6 +3,7 @@
 All values are found before the first command starts. The output of the commands is in the log of the task.
 """
 
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -27,6 +28,8 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName, Variables
+
+_log = logging.getLogger(__name__)
 
 Command: TypeAlias = str | tuple[str, ...]
 """A text for the shell; or a program and its arguments, which run without a shell."""
@@ -160,6 +163,12 @@ class CommandStep(Step, ABC):
                 if name != CPUS:
                     raise self._unresolved(command, name) from None
                 values[name] = 1  # A task without `cpus` has one slot.
+        if str(values.get(CPUS, 1)) != "1" and CPUS not in self._vars:
+            _log.warning(
+                "$cpus in task %r is %.20s, from a value of this name, but the task has one slot; give it "
+                ".options(cpus=...), or rename the value",
+                *(self.name, values[CPUS]),
+            )
         return values
 
     def _unresolved(self, command: ShellTemplate | ArgumentsTemplate, name: str) -> UnresolvedName:

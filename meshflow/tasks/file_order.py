@@ -164,6 +164,12 @@ def _path(step: DeclaredFiles, key: str) -> str:
 
 def _conflict_message(dag: Dag, step: DeclaredFiles, key: str, output: _Output) -> str:
     writer = output.step.name
+    places = {task.name: index for index, task in enumerate(dag.tasks)}
+    if output.dag is dag and places[step.name] in next(tasks_before(dag, [places[writer]]))[1]:
+        return (
+            f"task {step.name!r} reads {key!r}, and task {writer!r} writes {output.key!r} after it, so the next run "
+            "would take this output for an input; give the output another name or folder"
+        )
     where = "" if output.dag is dag else f" of dag {output.dag.name!r}"
     edge = f"add an edge from {writer!r} to {step.name!r}"
     advice = edge if output.dag is dag else f"put both into one dag and {edge}"

@@ -11,6 +11,7 @@ Invariants:
 3. If a part before the last has failed, the whole text ends with its code, also from `$(...)`, unless the text tests
    the pipe. The signal for this is SIGURG, which harms no process if the shell has gone.
 4. A text that is not understood stays as it is, so that the shell reports its syntax errors.
+5. The shell ignores the exit code of `<(...)`, so its commands become the first part of a pipe, at the cost of a copy.
 """
 
 import re
@@ -67,13 +68,21 @@ line, so that the shell's messages have the right line numbers. 151 is the code 
 
 def guard_pipes(text: str) -> str:
     """The text for the shell, with pipes that fail if one of their parts does."""
-    if isinstance(text, SimpleCommand) or "|" not in text or "PIPESTATUS" in text or "+o pipefail" in text:
+    if isinstance(text, SimpleCommand) or ("|" not in text and "<(" not in text):
+        return text
+    if "PIPESTATUS" in text or "+o pipefail" in text:
         return text
     free = [str(number) for number in range(9, 2, -1) if not re.search(rf"\b{number}[<>]|[<>]&{number}", text)]
     if len(free) < 2:
         return text
     try:
         found = outline(text)
+        if found.substitutions:
+            ends = [
+                (at, new) for span in found.substitutions for at, new in zip(span, (" ( ", " ) | cat"), strict=True)
+            ]
+            piped = _apply_edits(text, [(Span(at, at), new) for at, new in ends])
+            found, text = outline(piped), piped
     except ShellSyntaxError:
         return text
     reports, output = free[:2]

@@ -49,6 +49,8 @@ class Outline:
     """The conditions, and the commands that are followed by `||`, or by a command with `$?`."""
     background: list[Span] = field(default_factory=list)
     functions: dict[str, Span] = field(default_factory=dict)
+    substitutions: list[Span] = field(default_factory=list)
+    """The commands within each `<(...)`."""
 
 
 def outline(text: str) -> Outline:
@@ -210,8 +212,10 @@ class _Parser:
         start = self._position
         while sign := self._text[self._position : self._position + 1]:
             if self._text.startswith(("<(", ">("), self._position):
-                self._position += 2
+                self._position = inside = self._position + 2
                 self.commands(")")
+                if sign == "<" and self._text[inside : self._position - 1].strip():
+                    self._outline.substitutions.append(Span(inside, self._position - 1))
             elif sign == "(" and _ASSIGNMENT.fullmatch(self._text, start, self._position):
                 self._words_before(")")
             elif sign in " \t\n;&|()<>" or (sign == "`" and self._is_in_backquotes):

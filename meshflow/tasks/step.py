@@ -42,7 +42,10 @@ from meshflow.volumes.volume import Volume
 if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
-_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound", "_earlier_written", "_earlier_read")
+_NOT_FINGERPRINTED = (
+    *("_given", "_log", "_copy_inputs", "_call", "_bound"),
+    *("_earlier_written", "_earlier_read", "_earlier_logs"),
+)
 
 _NOT_IN_RECEIPTS = (
     *("_volume", "_lists", "declared_inputs", "_own_env", "flow_env", "_commands", "_workflow_values"),
@@ -77,6 +80,8 @@ class Step(CallableStep):
     """The `_written` of earlier steps, if it searches files. `./` if one of them has this output."""
     _earlier_read: tuple[str, ...] = ()
     """The inputs of those with `./`."""
+    _earlier_logs: tuple[tuple[str, ...], ...] = ()
+    """For each of these steps with a log: its `_written`, of which the log is the last."""
     _given: TaskOptions = {}  # noqa: RUF012  # It is never changed.
     """The options of `BaseTask` that it was given, which precede the defaults of a workflow."""
     implied_inputs: tuple[str, ...] = ()
@@ -285,6 +290,14 @@ class Step(CallableStep):
             for index, before in tasks_before(dag, readers):
                 steps[index]._note_earlier([steps[each] for each in before if each in steps])
 
+    def merged_outputs(self, arguments: Mapping[str, object], *, follows_map: bool) -> list[str]:
+        """Those of a step that is not mapped, and searches files or is behind a map."""
+        if self.splits is not None or not (follows_map or self._searched):
+            return []
+        values = {**arguments, **self._workflow_values, **self._keywords, **self._vars}
+        known = {name: value for name, value in values.items() if isinstance(value, str | int | float)}
+        return [key for key in self._outputs.static_keys(known) if "${" not in key and not is_tree(key)]
+
     def _static_patterns(self, values: Mapping[str, Any]) -> list[Pattern]:
         found = self._inputs.static_patterns(values)
         if self._call is None and self._volume is not None and not self._inputs.labels:
@@ -299,6 +312,8 @@ class Step(CallableStep):
         self._earlier_written = (*(text for each in steps for text in each._written), *([ALL] if unnamed else ()))
         if read := [name.text for each in unnamed for name in each._inputs if not name.is_one_placeholder]:
             self._earlier_read = tuple(read)
+        if logs := [tuple(each._written) for each in steps if each._log and not each._log.name.is_one_placeholder]:
+            self._earlier_logs = tuple(logs)
 
     def on(self, executor: StepExecutor, volume: Volume | None = None) -> Self:
         """A copy of the step for another executor. This step does not change. `volume` None: the copy has the same
@@ -363,16 +378,23 @@ class Step(CallableStep):
         return files
 
     def _search(self, data: MultiTaskData) -> FileSearch:
-        given = () if self._bound is None else (*self._bound.arguments, *self._bound.keywords.values())
-        written = [*self._earlier_written, *self._written]
-        may_be_literal = self._call is None and not self._inputs.labels
-        return FileSearch(self.name, self._volume, data, written, self._earlier_read, given, may_be_literal)
+        bound = self._bound
+        if bound is not None and bound.search is not None and not self._has_callbacks:
+            return bound.search
+        given = () if bound is None else (*bound.arguments, *bound.keywords.values())
+        search = FileSearch(
+            *(self.name, self._volume, data, self._earlier_written, self._earlier_read, given),
+            may_be_literal=self._call is None and not self._inputs.labels,
+            own=self._written,
+            logs=self._earlier_logs,
+        )
+        if bound is not None:
+            bound.search = search
+        return search
 
-    def _is_leftover(self, data: MultiTaskData) -> Callable[[str], bool] | None:
+    def _leftovers(self, data: MultiTaskData) -> FileSearch | None:
         """What its input folders leave out. In a dag with a schema they have all files."""
-        if self._call is None or not self._earlier_written:
-            return None
-        return FileSearch(self.name, self._volume, data, self._earlier_written).is_written
+        return None if self._call is None or not self._earlier_written else self._search(data)
 
     def _input_order(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
         """The part of its key for the files of a `*`, if they are not in the order of their names."""
@@ -404,9 +426,7 @@ class Step(CallableStep):
     def _staging(self, data: MultiTaskData) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
-        return Staging(
-            self.name, self._volume, data, copy_inputs=self._copy_inputs, is_leftover=self._is_leftover(data)
-        )
+        return Staging(self.name, self._volume, data, copy_inputs=self._copy_inputs, leftovers=self._leftovers(data))
 
     @contextmanager
     def _staged(

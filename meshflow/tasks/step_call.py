@@ -9,6 +9,7 @@ Invariants:
    functions from the inside out, in this order.
 """
 
+import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
@@ -22,11 +23,13 @@ from meshflow.tasks.file_names import FileName, FileNames
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.output_check import written_twice
 from meshflow.tasks.row_files import MergedMap, without_rejected
-from meshflow.tasks.step_files import StepFiles
+from meshflow.tasks.step_files import FileSearch, StepFiles
 from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_rows
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +93,7 @@ class BoundCall:
     results: dict[str, Any] = field(default_factory=dict)
     """What the step itself has given for its `result_names`, if it has `cache`."""
     outputs: Entries = field(default_factory=dict)
+    search: FileSearch | None = None
 
 
 class CallableStep(Mappable):
@@ -181,6 +185,8 @@ class CallableStep(Mappable):
         rows, values = self._join(arguments, keywords)
         names = self._bound_names
         found = rows.values(self.name, None if names is None else [name for name in names if name not in values])
+        if rows.conflicts and self._row:
+            _warn_of_pairing(self.name, rows, {key for _, _, key in files | carried})
         for name in self._call.awaited:
             if name not in found and name not in values:
                 raise result_argument(self.name, name)
@@ -228,6 +234,18 @@ def result_argument(task: str, name: str) -> UsageError:
         f"task {task!r} uses {name!r}, and the workflow function that calls it has the result of a task for this; pass "
         f"it on to the step: {name}={name}"
     )
+
+
+def _warn_of_pairing(task: str, rows: Rows, paths: Collection[str]) -> None:
+    """Rows may differ on purpose, as a tumour and its control do. But one missing file also shifts all later pairs."""
+    for name, (first, second) in rows.conflicts.items():
+        if isinstance(first, str | int) and isinstance(second, str | int) and first not in paths:
+            _log.warning(
+                "task %r joins rows that differ: %r is %.80r in one and %.80r in the other. Rows are joined by "
+                "position; if this pair is meant, give the two values different names",
+                *(task, name, first, second),
+            )
+            return
 
 
 def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[TaskData]:

@@ -4,6 +4,9 @@ A `*` matches the files of earlier steps of the run, and those on the volume, ex
 outputs of the step or of an earlier one, and are not of this run. The output `./` has no names to compare. If it has
 files that fit the `*`, all others that do are leftovers, except the inputs of its step. A note on the volume keeps
 their names, for a run in which it has none.
+
+Logs are not among the files that steps pass on. One is of this run unless the rows or the outputs of its step lack the
+values in its name.
 """
 
 import logging
@@ -75,17 +78,28 @@ class FileSearch:
         read: Sequence[str] = (),
         arguments: Sequence[Any] = (),
         may_be_literal: bool = False,
+        own: Sequence[str] = (),
+        logs: Sequence[Sequence[str]] = (),
     ) -> None:
         """`written` are the patterns of leftovers, and `read` the inputs of the steps with `./` among these. The rows
-        among the `arguments` give the order. `may_be_literal`: a file with this very name is the only match."""
+        among the `arguments` give the order. `may_be_literal`: a file with this very name is the only match. `own` are
+        the patterns of what the task itself writes, and `logs` as `Step._earlier_logs`."""
         self._may_be_literal = may_be_literal
         self._task, self._volume, self._data = task, volume, data
         self._written = [Pattern(text) for text in dict.fromkeys(written) if text != ALL]
+        self._own = [*map(Pattern, own)]
         self._read = [*map(Pattern, read)] if ALL in written else None
-        self._rows = RowIndex(arguments, written)
+        self._rows = RowIndex(arguments, [*written, *own])
+        self._arguments, self._logs = arguments, logs
+        self._warned: set[str] = set()
 
     def find(self, pattern: Pattern) -> list[str]:
-        """The keys that fit. What the volume has becomes a dependency of the task."""
+        """The keys that fit. What the volume has becomes a dependency of the task.
+
+        Raises:
+            UsageError: a file of an earlier step does not fit only because a value in its name has a slash.
+        """
+        self._refuse_slashes(pattern)
         found, listed = self._earlier.matching(pattern), []
         if self._volume is not None:
             listed = pattern.search(self._storage)
@@ -96,13 +110,62 @@ class FileSearch:
             found += self._without_leftovers(pattern.text, found, listed)
         return self._rows.ordered(pattern.ordered(set(found)))
 
+    def without_leftovers(self, wanted: str, keys: Sequence[str]) -> list[str]:
+        """Those of these files on the volume that an input folder includes. A warning names the others."""
+        kept = [key for key in keys if not _covers(self._written, key) or self.is_current_log(key)]
+        left = [key for key in {*keys}.difference(kept) if not _covers(self._own, key)]
+        if left and wanted not in self._warned:
+            self._warned.add(wanted)
+            _log.warning(
+                "%r of task %r leaves out %s: earlier steps write such files, but not for its rows in this run; to "
+                "include them, give these steps their rows too, or read them in a workflow without these steps",
+                *(wanted, self._task, format_keys(left, 5)),
+            )
+        return kept
+
+    def is_current_log(self, key: str) -> bool:
+        """Whether it is the log of an earlier step of this run."""
+        return any(
+            pattern.match(key)
+            and not rows.rejects(key)
+            and all(any(_values(each, names) in made for each in pattern.divisions(key)) for names, made in tables)
+            for pattern, rows, tables in self._log_indexes
+        )
+
+    @cached_property
+    def _log_indexes(self) -> list[tuple[Pattern, RowIndex, list[tuple[list[str], set[tuple[str, ...]]]]]]:
+        """For each log: its name, the rows, and the values that the outputs of its step have for its placeholders."""
+        found = []
+        for *outputs, text in self._logs:
+            log, tables = Pattern(text), []
+            for output in map(Pattern, outputs):
+                names = [name for name in log.wildcards if name in output.wildcards]
+                made = {
+                    _values(each, names) for key in self._earlier.matching(output) for each in output.divisions(key)
+                }
+                tables += [(names, made)] if made else []
+            found.append((log, RowIndex(self._arguments, [text]), tables))
+        return found
+
+    def _refuse_slashes(self, pattern: Pattern) -> None:
+        depth = pattern.text.count("/")
+        outputs = [each for each in self._written if each.wildcards and each.text.count("/") == depth]
+        for key in self._earlier.deeper_than(pattern) if outputs and not is_tree(pattern.text) else ():
+            if pattern.spans(key) and not _covers(self._written, key):
+                for output in (each for each in outputs if each.spans(key)):
+                    raise UsageError(
+                        f"{pattern.text!r} of task {self._task!r} would leave out {key!r}, because a value in this "
+                        f"name has a slash; replace the slash in the row, or write the input as {output.text!r}"
+                    )
+
     def _without_leftovers(self, wanted: str, made: Sequence[str], listed: Sequence[str]) -> list[str]:
-        others = [key for key in listed if not self._earlier.covers(key) and not self.is_written(key)]
+        others = [key for key in listed if not self._earlier.covers(key) and not _covers(self._own, key)]
+        others = self.without_leftovers(wanted, others)
         if self._read is None:
             return others
         inputs = {key for key in others if any(each.covers(key) for each in self._read)}
         unnamed = [*filterfalse(self.is_written, made)]
-        left = {*others} - inputs
+        left = {*filterfalse(self.is_current_log, others)} - inputs
         left &= self._unnamed_so_far(wanted, {*unnamed, *left} if unnamed else set())
         if left:
             _log.warning(
@@ -126,22 +189,28 @@ class FileSearch:
         return known | new
 
     def warn_of_broken_links(self, pattern: Pattern) -> None:
-        """Name the links on a folder volume that would fit if they led to a file."""
+        """Name the links on a folder volume that would fit if they led to a file, and the empty folders that fit."""
         from meshflow.dependencies.observer import observer  # Few steps need these.
         from meshflow.volumes.listing import broken_links_in
 
         broken: set[str] = set()
+        empty: set[str] = set()
         end = "/" * is_tree(pattern.text)
 
         def names_in(folder: str) -> list[str]:
             with observer.paused():
                 broken.update(folder + name + end for name in broken_links_in(f"{self._storage.folder}/{folder}"))
-            return [name for name in self._storage.names_in(folder) if is_tree(name)]
+                names = self._storage.names_in(folder)
+                if not names and pattern.match(folder) and os.path.isdir(f"{self._storage.folder}/{folder}"):
+                    empty.add(folder)
+            return [name for name in names if is_tree(name)]
 
         if self._storage.folder is not None:
             pattern.search(SimpleNamespace(names_in=names_in))
         if links := [key for key in broken if pattern.match(key) and "/." not in f"/{key}"]:
             _log.warning("%r leaves out links that lead to no file: %s", pattern.text, format_keys(links))
+        if empty:
+            _log.warning("%r leaves out empty folders: %s", pattern.text, format_keys(empty))
 
     def nothing_found(self, pattern: Pattern) -> str:
         """A sentence about the folder in which nothing fits the pattern."""
@@ -160,7 +229,7 @@ class FileSearch:
 
     def is_written(self, key: str) -> bool:
         """Whether it fits one of the outputs."""
-        return any(each.covers(key) for each in self._written)
+        return _covers(self._written, key) or _covers(self._own, key)
 
     @cached_property
     def _earlier(self) -> OutputFiles:
@@ -172,6 +241,14 @@ class FileSearch:
 
         assert self._volume is not None
         return Storage(self._volume)
+
+
+def _covers(patterns: Sequence[Pattern], key: str) -> bool:
+    return any(each.covers(key) for each in patterns)
+
+
+def _values(division: Mapping[str, str], names: Sequence[str]) -> tuple[str, ...]:
+    return tuple([division[name] for name in names])
 
 
 def render_files(

@@ -26,7 +26,7 @@ from meshflow.protocol.dependencies import Dependency, Kind, reason_of
 from meshflow.tasks.step import Step, value_label
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, is_tree
+from meshflow.volumes.keys import ALL, format_keys, is_tree
 from meshflow.volumes.plain_results import from_plain, to_plain
 from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode, short_digest
 from meshflow.volumes.staging import Staging
@@ -83,8 +83,9 @@ class StepReceipt:
         """
         assert step.volume is not None
         files = step.files(data, store)
-        staging = Staging(step.name, step.volume, data, access=access, is_leftover=step._is_leftover(data))
+        staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data))
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
+        self._log = files.log
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
@@ -104,6 +105,11 @@ class StepReceipt:
     def key(self) -> str:
         """A digest of the command, the values and the inputs."""
         return self._now.key
+
+    @property
+    def inputs(self) -> Iterable[str]:
+        """The keys of its input files."""
+        return self._now.inputs
 
     def check(self, state_of: Callable[[Dependency], str], read_key: KeyReader) -> Verdict:
         """Whether the step must run. `state_of` gives the current state of a file or module.
@@ -130,7 +136,15 @@ class StepReceipt:
                 replaced.append(self._ref(key, file))
             else:
                 return Verdict(reason or f"its output {key} {'is gone' if state is None else 'has changed'}")
-        receipt = receipt._replace(inputs=now.inputs, outputs=outputs)
+        log = receipt.log
+        if self._log is not None and self._log in log:
+            state = self.storage.state(self._log, (file := log[self._log]).state)
+            is_same = state is not None and state.sha256 == file.state.sha256
+            if not is_same and (reason or state is not None) and self.storage.has_version(file.state.sha256):
+                replaced.append(self._ref(self._log, file))
+            elif state is not None:
+                log = {self._log: file._replace(state=state)}
+        receipt = receipt._replace(inputs=now.inputs, outputs=outputs, log=log)
         try:
             if changed := self._changed_dependency(receipt, state_of, read_key):
                 return Verdict(changed)
@@ -185,21 +199,29 @@ class StepReceipt:
         with suppress(ValueError, RecursionError):
             plain = to_plain((dict(result.values), result.limit), self._volume) if is_whole else None
         declared = {name: [ref.key for ref in each] for name, each in result.outputs.items()}
-        self._write(Receipt(*self._now[:2], outputs, declared, tuple(others), self._now.places, plain, origin))
+        log = {self._log: File(state)} if self._log and (state := self.storage.state(self._log)) else {}
+        self._write(Receipt(*self._now[:2], outputs, declared, tuple(others), self._now.places, plain, origin, log))
         return plain is not None
 
-    def existing_outputs(self) -> tuple[Outputs, list[str]]:
-        """The declared outputs that the volume has now, and the names of the missing ones.
+    def existing_outputs(self) -> tuple[Outputs, list[str], str]:
+        """The declared outputs that the volume has now, the names of the missing ones, and a remark on files that the
+        last receipt lacks. If a folder still has all files of this receipt unchanged, the others are leftovers.
 
         Raises:
             WorkflowError: one of them cannot be read.
         """
         found: Outputs = {}
+        remarks = []
         for name in self._outputs:
             keys = self.storage.keys_below(name) if is_tree(name) else [name]
             states = {key: state for key in keys if (state := self.storage.state(key))}
+            made = {key: self.latest.outputs[key] for key in self.latest.declared.get(name, ())} if self.latest else {}
+            if made and (others := states.keys() - made.keys()):
+                is_intact = all(key in states and states[key].sha256 == made[key].state.sha256 for key in made)
+                states = {key: states[key] for key in made} if is_intact else states
+                remarks.append(f"{'without' if is_intact else 'with'} {format_keys(others, 3)}, not of its last run")
             found[name] = tuple(self._ref(key, File(state, self.storage.mode(key))) for key, state in states.items())
-        return found, [name for name, files in found.items() if not files]
+        return found, [name for name, files in found.items() if not files], "; ".join(remarks)
 
     def age_warning(self, outputs: Outputs) -> str:
         """Names an output on a folder that is older than an input, as `make` would; empty: there is none."""

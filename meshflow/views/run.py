@@ -157,6 +157,7 @@ class DagView(Struct, frozen=False):
     counts: Counts = field(default_factory=Counts)
     returned: dict[str, list[int]] = field(default_factory=dict)
     """`{task: the numbers in the log of its attempts that were returned unstarted}`."""
+    keep_going: bool = False
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -230,6 +231,7 @@ class RunView:
         """Since when the run is paused; None: it is not."""
         self.stopping: Stopping | None = None
         """Set when the run was asked to end early."""
+        self._keep_going = False
         self.retry_of: RunId | None = None
         """The run that this one retries; None: it is not a retry."""
         self.reused = 0
@@ -250,6 +252,7 @@ class RunView:
         self.name, self.queue, self.arguments = record.name, record.queue, record.arguments
         self.created_at, self.start_at, self.paused_at = record.created_at, record.start_at, record.paused_at
         self.workflow, self.retry_of, self.reused = record.workflow, record.retry_of, record.reused
+        self._keep_going = record.keep_going
         if record.stop is not Stop.NONE and self.stopping is None:
             self.stopping = Stopping(record.stop_reason, None)
         if not is_new:
@@ -341,6 +344,7 @@ class RunView:
                 return self._claim_run(self._node_name(node), at)
             case DagStarted(name=name, dag=dag):
                 view = DagView(dag_run_id(self.run, name), name, dag, self._dag_queues.get(dag, ""), created_at=at)
+                view.keep_going = self._keep_going
                 self.dags[name] = view
                 return [] if self.started_at is None else [_of_dag(JobQueuedEvent, view, at, self.run)]
             case DagEnded(name=name):
@@ -520,6 +524,13 @@ def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
             task.ended_at, task.reason, task.usage = None, "", None
 
 
+def _goes_on(dag: DagView, entry: TaskEnded) -> bool:
+    """Whether the dag run starts other tasks after this end."""
+    if entry.state is not State.FAILED or dag.spec is None:
+        return False
+    return dag.keep_going or (entry.task >= len(dag.spec.tasks) and dag.spec_of(entry.task).skip_failed)
+
+
 def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     task = dag.tasks[entry.task]
     is_mapped = dag.is_mapped(entry.task)
@@ -539,7 +550,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     elif entry.retry and entry.state is State.FAILED:
         task.failures += 1
         task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
-    if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None:
+    if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None and not _goes_on(dag, entry):
         dag.stopping = Stopping(
             with_note(f"task {task.name!r} {task.state.value}: {task.reason}", task.label), task.ended_at
         )

@@ -16,7 +16,7 @@ from functools import cached_property
 from meshflow.models.task_data import MultiTaskData, TaskData, to_parts
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covering, is_tree
-from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.patterns import Pattern, with_prefix
 
 OUTPUTS_KEY = "meshflow.files"
 """The key in the data for the files that steps have made."""
@@ -70,6 +70,11 @@ class OutputFiles:
         """The files that fit a pattern; the folders with files, if it is for folders."""
         wants_folders = is_tree(pattern.text)
         return [key for key in pattern.select(self._keys) if is_tree(key) == wants_folders and self.find(key)[0]]
+
+    def deeper_than(self, pattern: Pattern) -> list[str]:
+        """The files that begin like a pattern, and lie in more folders."""
+        depth, start = pattern.text.count("/"), pattern.literals[0]
+        return [key for key in with_prefix(self._keys, start) if key.count("/") > depth and not is_tree(key)]
 
     @cached_property
     def _keys(self) -> list[str]:

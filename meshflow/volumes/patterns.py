@@ -59,6 +59,10 @@ class Pattern:
         """The parts of a key that fits; None if it does not."""
         return self._regex.fullmatch(key)
 
+    def spans(self, key: str) -> bool:
+        """Whether the key would fit if wildcards could span slashes."""
+        return re.fullmatch(".*".join(map(re.escape, self.literals)), key, re.DOTALL) is not None
+
     def divisions(self, key: str) -> Iterator[dict[str, str]]:
         """Each way in which a key fits, as the values of the placeholders. The first is that of `match`."""
         return self._divide(key[len(self.literals[0]) :], 0, {}) if key.startswith(self.literals[0]) else iter(())
@@ -87,7 +91,7 @@ class Pattern:
 
     def select(self, keys: Sequence[str]) -> list[str]:
         """Those of the sorted keys that fit."""
-        return [key for key in _with_prefix(keys, self.literals[0]) if self.match(key)]
+        return [key for key in with_prefix(keys, self.literals[0]) if self.match(key)]
 
     def ordered(self, keys: Iterable[str]) -> list[str]:
         """Keys that fit, in the order of the parts that wildcards stand for. So rows and their files have one order."""
@@ -104,12 +108,13 @@ class Pattern:
             found = [
                 folder + name
                 for folder in found
-                for name in _with_prefix(folders.names_in(folder), start)
+                for name in with_prefix(folders.names_in(folder), start)
                 if part.match(name) and (start or not name.startswith(".")) and folder + name != f"{RESERVED}/"
             ]
         return [key for key in found if self.match(key) and (not is_tree(key) or folders.names_in(key))]
 
 
-def _with_prefix(texts: Sequence[str], prefix: str) -> Iterator[str]:
+def with_prefix(texts: Sequence[str], prefix: str) -> Iterator[str]:
+    """Those of the sorted texts that begin so."""
     places = range(bisect_left(texts, prefix), len(texts))
     return takewhile(lambda text: text.startswith(prefix), map(texts.__getitem__, places))

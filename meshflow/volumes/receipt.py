@@ -53,6 +53,8 @@ class Receipt(NamedTuple):
     """In the form of `plain_results.py`. None: only the cache of a mesh has it."""
     origin: str = ""
     """Where it comes from, for people."""
+    log: Mapping[str, File] = {}
+    """Its log, if it has one. The step does not run again for it."""
 
     @property
     def key(self) -> str:
@@ -90,7 +92,7 @@ def encode(receipt: Receipt) -> bytes:
     """A line with the digest of the rest, which shows damage, and a line of JSON."""
     files = {
         name: {key: [*file.state, file.mode] for key, file in getattr(receipt, name).items()}
-        for name in ("inputs", "outputs")
+        for name in ("inputs", "outputs", "log")
     }
     body = _dumps({"format": _FORMAT, **receipt._asdict(), **files}).encode() + b"\n"
     return f"{short_digest(body)}\n".encode() + body
@@ -114,7 +116,9 @@ def decode(data: bytes) -> Receipt | None:
             and all(key.startswith(name) for name, keys in declared.items() for key in keys)
         )
         rest = dependencies, tuple(map(_text, found["places"])), found["result"], _text(found["origin"])
-        receipt = Receipt(dict(found["parts"]), _files(found["inputs"]), outputs, declared, *rest)
+        receipt = Receipt(
+            dict(found["parts"]), _files(found["inputs"]), outputs, declared, *rest, _files(found.get("log", {}))
+        )
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError, UsageError):
         return None
     return receipt if is_sound and receipt.origin.isprintable() else None

@@ -6,27 +6,30 @@ Invariants:
 3. A repeated attempt starts from the same inputs. So a step cannot replace a file that no earlier step has created,
    because then nobody could find the old version.
 4. An input is a copy or a symbolic link, never a hard link. A step that changes a file through a link fails.
+5. The files to which an HDF5 input leads are there too, and the result depends on them.
 """
 
 import logging
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import lru_cache, partial
-from itertools import chain, filterfalse
+from itertools import chain
 from pathlib import Path
 from stat import S_IXUSR
+from typing import NamedTuple, Protocol
 
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
-from meshflow.protocol.dependencies import Kind
-from meshflow.volumes import file_cache, stale_files
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.volumes import file_cache, hdf5_links, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, covering, covers, is_tree, spelling_hint, trees_of
+from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree, spelling_hint, trees_of
 from meshflow.volumes.late_files import when_visible
+from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
@@ -44,6 +47,25 @@ _MANY_BYTES = 10**9
 _hinted_tasks: set[str] = set()
 
 
+class _Master(NamedTuple):
+    """An input that may be an HDF5 file."""
+
+    storage: Storage
+    path: str
+    original: str
+    """Its path on a folder volume; empty on a server."""
+
+
+class Leftovers(Protocol):
+    """Tells the files of this run from the others on the volume."""
+
+    def without_leftovers(self, wanted: str, keys: Sequence[str]) -> list[str]:
+        """Those of the keys that this input includes."""
+
+    def is_current_log(self, key: str) -> bool:
+        """Whether it is the log of an earlier step of this run."""
+
+
 class Staging:
     """The files of one attempt at a step."""
 
@@ -57,12 +79,12 @@ class Staging:
         *,
         copy_inputs: bool = True,
         access: Access = Access.FULL,
-        is_leftover: Callable[[str], bool] | None = None,
+        leftovers: Leftovers | None = None,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
-        `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `is_leftover` tells the
+        `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `leftovers` tells the
         files on the volume that input folders do not include."""
-        self._is_leftover = is_leftover
+        self._leftovers = leftovers
         self._copy_inputs = copy_inputs
         self._access = access
         self._declared_outputs: Collection[str] = ()
@@ -79,6 +101,7 @@ class Staging:
         """The inputs, with their stamps."""
         self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
+        self._masters: list[_Master] = []
         self.sizes: dict[str, int] = {}
         """The sizes of the inputs and outputs in bytes, by their names, as soon as they exist."""
 
@@ -122,6 +145,8 @@ class Staging:
         declared = self._declared_outputs = set(outputs)
         for each in inputs:
             self._stage_input(each, declared, folder)
+        if self._masters:
+            self._stage_sources(folder)
         self._hint_at_links()
         for key in outputs:
             self._make_folders(key)
@@ -194,11 +219,12 @@ class Staging:
             if wanted != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
         others = [*self._external_files(wanted, found, is_complete=is_complete)]
-        if is_tree(wanted) and others and (links := others[0][0].ignored_links):
-            more = f" and {len(links) - 1} more" if len(links) > 1 else ""
-            _log.warning("the input %r lacks links that lead to no file: %r%s", name, links[0], more)
+        if is_tree(wanted) and others:
+            _warn_of_links(f"the input {name!r}", others[0][0].folder, others[0][0].ignored_links)
         if found and others:
-            stale_files.warn_of_input(self._task, wanted, [key for _, key in others])
+            is_log = self._leftovers.is_current_log if self._leftovers else lambda _: False
+            if stale := [key for _, key in others if not is_log(key)]:
+                stale_files.warn_of_input(self._task, wanted, stale)
         for storage, key in others:
             if not outputs.isdisjoint(covering(key)):
                 raise UsageError(
@@ -213,6 +239,75 @@ class Staging:
             self._external_inputs[key] = None
             storage.record(Kind.INPUT, key, sha256)
 
+    def _stage_sources(self, folder: str) -> None:
+        """Invariant 5. The list of masters grows meanwhile, because a source may have sources."""
+        for master in self._masters:
+            key = master.path.removeprefix(f"{folder}/")
+            try:
+                names = hdf5_links.linked_names(master.path)
+            except OSError as problem:
+                _log.warning(
+                    "cannot tell whether the input %r leads to other HDF5 files (%s); if it does, declare them too",
+                    *(key, problem),
+                )
+                continue
+            stage = self._stage_local_sources if master.original else self._stage_remote_sources
+            if missing := [*stage(master, names, folder)]:
+                _log.warning(
+                    "the input %r leads to files that do not exist, for which HDF5 may give fill values: %s",
+                    *(key, format_keys(missing)),
+                )
+
+    def _stage_local_sources(self, master: _Master, names: list[str], folder: str) -> Iterator[str]:
+        """Yields those that are missing. The others are dependencies, which a kept step checks without HDF5."""
+        is_copy = master.path.startswith(f"{folder}/") and not os.path.islink(master.path)
+        for source in hdf5_links.sources_of(master.original, names):
+            path = os.path.normpath(os.path.join(os.path.dirname(master.path), source.name))
+            key = path.removeprefix(f"{folder}/")
+            if key != path and (path in self._inputs or self._is_output(key)):
+                continue
+            observer.add(*source.dependencies)
+            if not source.path:
+                yield source.name
+            elif key != path:
+                self._place_source(master.storage, source.path, folder, key)
+                self._masters.append(_Master(master.storage, path, source.path))
+            elif is_copy and not os.path.isabs(source.name):
+                raise UsageError(
+                    f"an HDF5 input of task {self._task!r} leads to {source.path}, which is outside of its volume, "
+                    "where a copy would not find it; give the step copy_inputs=False"
+                )
+            elif all(each.original != source.path for each in self._masters):
+                self._masters.append(_Master(master.storage, source.path, source.path))
+
+    def _stage_remote_sources(self, master: _Master, names: list[str], folder: str) -> Iterator[str]:
+        """The same for a server. The key of the step lacks these inputs, so its result is not kept."""
+        for name in names:
+            beside = os.path.basename(name) if os.path.isabs(name) else name
+            path = os.path.normpath(os.path.join(os.path.dirname(master.path), beside))
+            key = path.removeprefix(f"{folder}/")
+            if key != path and (path in self._inputs or self._is_output(key)):
+                continue
+            if key == path or master.storage.state(key) is None:
+                observer.add(Dependency(Kind.UNKNOWN, f"an input leads to {name}, which is not on its volume"))
+                yield name
+                continue
+            _, sha256 = master.storage.fetch(key, self._input_path(folder, key))
+            self._inputs[path] = _stamp(path)
+            master.storage.record(Kind.INPUT, key, sha256)
+            self._masters.append(_Master(master.storage, path, ""))
+
+    def _is_output(self, key: str) -> bool:
+        return any(each in self._declared_outputs for each in covering(key))
+
+    def _place_source(self, storage: Storage, original: str, folder: str, key: str) -> None:
+        path = self._input_path(folder, key)
+        if not self._copy_inputs:
+            os.symlink(original, path)
+        elif not LocalFolder().cp_file(original, path):
+            storage.copied_bytes += os.path.getsize(path)
+        self._inputs[path] = _stamp(path)
+
     def _external_files(
         self, wanted: str, found: Collection[str], *, is_complete: bool
     ) -> Iterator[tuple[Storage, str]]:
@@ -224,8 +319,9 @@ class Staging:
         if is_tree(wanted):
             storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
         but = "" if keys else spelling_hint(wanted)
-        if is_tree(wanted) and keys and self._is_leftover is not None:
-            keys, but = [*filterfalse(self._is_leftover, keys)], ", except outputs that are not of this run"
+        if is_tree(wanted) and keys and self._leftovers is not None:
+            keys = self._leftovers.without_leftovers(wanted, [key for key in keys if key not in found])
+            but = ", except outputs that are not of this run"
         if not keys and not found:
             raise MissingFile(f"task {self._task!r} was not started: there is no file below its input {wanted!r}{but}")
         yield from ((storage, key) for key in keys if key not in found)
@@ -274,7 +370,7 @@ class Staging:
         """A step that declares an input as an output too is going to change it."""
         if self._copy_inputs or storage.folder is None:
             return False
-        return not any(each in self._declared_outputs for each in covering(key))
+        return not self._is_output(key)
 
     def _link_version(self, storage: Storage, ref: FileRef, path: str) -> None:
         self._link(storage, ref.key, *storage.locate(ref), path=path)
@@ -290,6 +386,9 @@ class Staging:
     def _record_input(self, name: str, storage: Storage, path: str, size: int, sha256: str) -> None:
         self.sizes[name] += size
         self._inputs[path] = _stamp(path)
+        if path.endswith(hdf5_links.SUFFIXES):
+            key = path.removeprefix(self._working_folder.path)
+            self._masters.append(_Master(storage, path, "" if storage.folder is None else storage.folder + key))
         if storage.is_remote:
             self._cacheable.append((path, sha256, self._inputs[path]))
 
@@ -309,7 +408,8 @@ class Staging:
             if each.is_file():
                 files.append(name)
             elif each.is_symlink():
-                _log.warning("%r is left out of the output %r, as it is a link that leads to no file", name, key)
+                what = "to a folder" if each.is_dir() else "that leads to no file"
+                _log.warning("%r is left out of the output %r, as it is a link %s", name, key, what)
         if not files:
             raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}{hint}")
         return files
@@ -407,6 +507,19 @@ class Staging:
 def _stamp_reader(name: str, url: str) -> Storage:
     """One for all rows of a split. It only looks at files, and finds none if its folder has gone."""
     return Storage(Volume(name, url), Access.STAMPS)
+
+
+def _warn_of_links(subject: str, top: str | None, links: Sequence[str]) -> None:
+    folders = [key for key in links if top is not None and os.path.isdir(f"{top}/{key}")]
+    if folders:
+        _log.warning(
+            "%s lacks what is behind links to folders: %s; declare them as inputs too, with a slash at the end",
+            *(subject, format_keys(folders)),
+        )
+    if others := sorted({*links} - {*folders}):
+        more = f" and {len(others) - 1} more" if len(others) > 1 else ""
+        what = "lead to no file" if top is not None else "lead to folders or to nothing"
+        _log.warning("%s lacks links that %s: %r%s", subject, what, others[0], more)
 
 
 def _lies_in(folder: str, key: str) -> bool:

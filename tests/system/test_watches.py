@@ -141,6 +141,41 @@ def test_other_content_with_the_same_size_and_time_gets_a_run_and_a_chmod_does_n
     assert scans_of(mesh) == [1, 2, 3, 3, 3]
 
 
+MERGE = """
+from meshflow import workflow
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume
+
+@workflow(volume=Volume("lab", "TOP"))
+def merge(scan: str):
+    wait = "touch TOP/began-$scan; until [ -e TOP/go ]; do sleep 0.05; done"
+    ShellTask("table", wait + "; cat $all > $out", inputs={"all": "raw/*"}, outputs={"out": OUTPUT})()
+"""
+
+
+@pytest.mark.parametrize(("output", "overlaps"), [("'table.txt'", False), ("f'table-{scan}.txt'", True)])
+def test_runs_overlap_unless_they_merge_into_one_file(
+    mesh: RealMesh, tmp_path: Path, output: str, overlaps: bool
+) -> None:
+    (raw := tmp_path / "lab/raw").mkdir(parents=True)
+    for name in "ab":
+        (raw / name).write_text(name)
+    mesh.start("a")
+    mesh.await_ready()
+    client, script = (
+        mesh.client(),
+        mesh.write("merge.py", MERGE.replace("TOP", str(raw.parent)).replace("OUTPUT", output)),
+    )
+    client.schedules.watch(raw / "$scan", script, quiet_for=0, existing=True)
+    eventually(lambda: [*raw.parent.glob("began-*")], "a merge has begun")
+    if overlaps:
+        eventually(lambda: len(client.runs(is_open=True)) == 2, "both runs are open")
+    (raw.parent / "go").touch()
+    eventually(lambda: len(client.runs()) == 2 and not client.runs(is_open=True), "both runs have ended")
+    second, first = client.runs()
+    assert (second.state, second.created_at < first.ended_at) == (State.COMPLETED, overlaps)
+
+
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [
@@ -149,6 +184,7 @@ def test_other_content_with_the_same_size_and_time_gets_a_run_and_a_chmod_does_n
         (["{raw}/missing/$scan.txt"], 2, "cannot be watched"),
         (["{raw}/$scan/"], 2, "--ready"),
         (["{raw}/$scan.txt", "--ready", "$other.done"], 2, "'other'"),
+        (["{raw}/$scan/", "--ready", "it's raw/$scan/done"], 2, "write '$scan/done'"),
         (["{raw}/$scna.txt"], 8, "did you mean 'scan'"),
     ],
 )

@@ -150,3 +150,19 @@ def test_failure_names_program_substituted_for_placeholder(shell: Shell) -> None
 
     assert shell(filled("/bin/false")) == (1, "a pipe has failed: its part 1 (false) ended with code 1\n")
     assert shell(filled("grep")) == (0, "")
+
+
+@needs_program("bash")
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("cat <(echo a; exit 3)", 3),
+        ("cat <(cat <(exit 3)) | sort; echo late", 3),
+        ("cat <(echo a) <(grep b /dev/null) <()", 0),
+        ("head -n 1 <(yes); cat <( (echo a) # why\n)", 0),
+        ("cat <(false || true)", 0),
+    ],
+)
+def test_a_process_substitution_fails_like_a_pipe(text: str, code: int) -> None:
+    ended = subprocess.run(["sh", "-c", guard_pipes(f"bash -c '{text}'")], capture_output=True, timeout=PATIENCE_S)
+    assert (bool(ended.returncode), b"late" in ended.stdout) == (bool(code), False), ended.stderr

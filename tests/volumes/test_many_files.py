@@ -13,7 +13,7 @@ import pytest
 
 from meshflow import task, workflow
 from meshflow.client.client import Client
-from meshflow.client.planner import Prospect, dry_run
+from meshflow.client.planner import Prospect, adopt, dry_run
 from meshflow.config.config import EXAMPLES
 from meshflow.errors import MeshflowError
 from meshflow.models import Action, StopTask
@@ -548,3 +548,111 @@ def test_the_daily_moves_on_the_example_variants(
     assert not Path("aligned/D.bam").exists()
     assert executed(ended(start())) == ["align D", "call", "index_bam D"]
     assert called() == planted
+
+
+def said(run: RunHandle) -> str:
+    return "\n".join(map(str, run.logs()))
+
+
+@pytest.mark.parametrize("copies", [True, False])
+def test_the_sources_of_an_hdf5_input_are_inputs(submit: Submit, lab: Path, copies: bool) -> None:
+    h5py = pytest.importorskip("h5py")
+    with h5py.File(lab / "raw/master.h5", "w") as file:
+        layout = h5py.VirtualLayout((1,), "i8")
+        layout[:] = h5py.VirtualSource("parts/virtual.h5", "x", shape=(1,))
+        file.create_virtual_dataset("entry/v", layout)
+        file["entry/e"] = h5py.ExternalLink("linked.h5", "x")
+    (lab / "raw/parts").mkdir()
+
+    @task(inputs={"master": "raw/master.h5"}, cache=True, copy_inputs=copies)
+    def total(master: str) -> int:
+        import h5py
+
+        with h5py.File(master) as file:
+            return int(file["entry/v"][0] + file["entry/e"][0])
+
+    def measure(name: str, value: int) -> RunHandle:
+        with h5py.File(lab / "raw" / name, "w") as file:
+            file["x"] = [value]
+        return submit(lambda: total())
+
+    assert "may give fill values: parts/virtual.h5" in said(measure("linked.h5", 10))
+    assert measure("parts/virtual.h5", 1).result() == 11
+    assert measure("parts/virtual.h5", 2).result() == 12
+    assert measure("linked.h5", 20).result() == 22
+    assert executed(submit(lambda: total())) == []
+
+
+def test_the_logs_of_this_run_are_inputs_and_return_with_their_outputs(submit: Submit, lab: Path) -> None:
+    trim = ShellTask("trim", "echo $sample $q; echo $q > $out", outputs={"out": "qc/$sample.n"}, log="qc/$sample.log")
+    star = ShellTask("star", "cat $logs", arg="text", inputs={"logs": "qc/*.log"})
+    folder = ShellTask("folder", "echo qc/*", arg="text", inputs=["qc/"])
+    write(lab, {"qc/gone.log": "old"})
+
+    def report(q: int) -> None:
+        rows = trim.options(cache=True).map(find_files("raw/$sample.csv"), q=q)
+        star(rows), folder(after=rows)
+
+    for q in (20, 30, 20):
+        run = submit(report, q=q)
+        assert run.result("star")["text"] == f"a {q}\nb {q}"
+        assert run.result("folder")["text"] == "qc/a.log qc/a.n qc/b.log qc/b.n"
+    assert executed(run) == ["folder", "star"]
+    assert "'qc/*.log' of task 'star' leaves out qc/gone.log" in said(run)
+    assert said(run).count("'qc/' of task 'folder' leaves out qc/gone.log") == 1
+    assert "no step before it has made" not in said(run)
+
+
+def test_a_star_does_not_drop_a_row_with_a_slash(submit: Submit) -> None:
+    fit = ShellTask("fit", "echo $kind > $out", outputs={"out": "fits/$kind.txt"})
+
+    def merged(name: str) -> None:
+        ShellTask("all", "cat $fits", arg="text", inputs={"fits": name})(fit.map([{"kind": "a/b"}, {"kind": "c"}]))
+
+    assert "would leave out 'fits/a/b.txt'" in submit(merged, State.FAILED, name="fits/*.txt").reason
+    assert submit(merged, name="fits/$kind.txt").result("all")["text"] == "a/b\nc"
+
+
+def test_doubtful_pairs_threads_and_empty_folders_are_named(submit: Submit, lab: Path) -> None:
+    (lab / "empty").mkdir()
+
+    def doubtful(cpus: int) -> None:
+        ShellTask("pair", "true").map([{"id": "a"}, {"id": "b"}], [{"id": "a"}, {"id": "c"}])
+        ShellTask("narrow", "echo $cpus")(find_files("$folder/"))
+
+    text = said(submit(doubtful, cpus=8))
+    assert text.count("joins rows that differ") == text.count("'id' is 'b' in one and 'c' in the other") == 1
+    assert "$cpus in task 'narrow' is 8" in text
+    assert "leaves out empty folders: empty/" in text
+
+
+def test_the_advice_against_reading_a_later_output_is_no_cycle(submit: Submit) -> None:
+    with pytest.raises(MeshflowError, match=r"after it, so the next run .*; give the output another name"):
+        submit(lambda: clean.options(outputs={"out": "raw/$sample.new.csv"}).map(find_files("raw/$sample.csv")))
+
+
+def test_modules_on_the_python_path_of_a_command_count(submit: Submit, lab: Path) -> None:
+    write(lab, {"lib/tool/__main__.py": "import os, numbers_of_lab", "lib/numbers_of_lab.py": "print(1)"})
+    step = ShellTask("tool", "$python -m tool > n", outputs=["n"], env={"PYTHONPATH": f"{lab}/lib"}, cache=True)
+    assert [executed(submit(lambda: step())) for _ in range(2)] == [["tool"], []]
+    write(lab, {"lib/numbers_of_lab.py": "print(22)"})
+    submit(lambda: step())
+    assert (lab / "n").read_text() == "22\n"
+
+
+def test_leftovers_in_an_output_folder_are_not_adopted(submit: Submit, lab: Path) -> None:
+    def parts(command: str) -> None:
+        split = ShellTask("split", command, outputs=["parts/"], cache=True)
+        ShellTask("list", "echo parts/*", arg="text", inputs=["parts/"])(split())
+
+    for command in ("touch parts/a parts/b", "touch parts/a"):
+        submit(parts, command=command)
+    plan = adopt(workflow(volume=Volume("lab", str(lab)))(parts), {"command": "touch  parts/a"})
+    assert "without parts/b" in plan.tasks[0].why
+    run = submit(parts, command="touch  parts/a")
+    assert (executed(run), run.result("list")["text"]) == (["list"], "parts/a")
+
+
+def test_a_run_that_keeps_going_is_not_shown_as_stopping(client: Client) -> None:
+    run = ended(client.submit(workflow(lambda: ShellTask("bad", "false")()), keep_going=True), State.FAILED)
+    assert [dag.stopping for dag in run.view().dags.values()] == [None]

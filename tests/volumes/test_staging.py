@@ -227,3 +227,22 @@ with Staging("task", volume, data).folder(["large"], ["copy"]) as folder:
 """
     subprocess.run([sys.executable, "-c", script], check=True, timeout=120, env={**os.environ, "PYTHONPATH": str(ROOT)})
     assert (tmp_path / "copy").stat().st_size == 300_000_000
+
+
+def test_a_process_in_the_background_that_holds_a_step_is_named(
+    run: Run, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("meshflow.system.process_group._LINGER_S", 0.0)
+    assert run(ShellTask("task", "(sleep 0.3; echo late) &", arg="said"))["said"] == "late"
+    assert "waits for a process in the background" in caplog.text
+
+
+def test_hdf5_sources_come_with_their_master_from_any_volume(make_volume: MakeVolume, run: Run, tmp_path: Path) -> None:
+    h5py = pytest.importorskip("h5py")
+    volume = make_volume("disk")
+    for name, content in {"master.h5": h5py.ExternalLink("data.h5", "x"), "data.h5": [1]}.items():
+        with h5py.File(tmp_path / name, "w") as file:
+            file["x"] = content
+        save_file((tmp_path / name).read_bytes(), f"raw/{name}", volume)
+    task = ShellTask("task", "ls raw", arg="seen", inputs=["raw/master.h5"], volume=volume)
+    assert run(task)["seen"] == "data.h5\nmaster.h5"

@@ -69,7 +69,11 @@ def test_symlinks_to_files_are_staged_and_other_symlinks_are_skipped(
     task = ShellTask("task", look, arg="seen", inputs=["docs/"], outputs=["out/"], volume=volume)
     assert run(task)["seen"] == "out/docs/deep/a.txt\nout/docs/file"
     assert "'out/link' is left out of the output 'out/', as it is a link that leads to no file" in caplog.text
-    assert "the input 'docs/' lacks links that lead to no file: 'docs/broken' and 2 more" in caplog.text
+    if volume.url.startswith("sftp"):
+        assert "'docs/' lacks links that lead to folders or to nothing: 'docs/broken' and 2 more" in caplog.text
+    else:
+        assert "the input 'docs/' lacks links that lead to no file: 'docs/broken'\n" in caplog.text
+        assert "the input 'docs/' lacks what is behind links to folders: docs/folder, docs/loop;" in caplog.text
 
 
 def test_continuously_changing_input_raises_file_changed(

@@ -31,6 +31,10 @@ EXISTING = "watch/existing"
 STATUS = "watch/status"
 """The key of the blob with the `WatchStatus`."""
 
+SHARED = "watch/shared"
+"""The key of a blob of each of its runs, with the name of a merged file that all of them write; empty: there is none.
+With such a file, or until a run has told, one run is open at a time, so that the latest one writes last."""
+
 REPORT_S = 20.0
 """A watcher writes its status at least this often."""
 
