@@ -23,6 +23,7 @@ LONG_QUESTIONS = (
     "blobs",
     "calls",
     "huge_results",
+    "lost_hosts",
     "membership",
     "membership_sizes",
     "million",

@@ -29,8 +29,11 @@ _NAMES = ("host1", "host2", "host3")
 _SLOTS = 8
 """With these, two hosts have a slot for every task, so that no run stands still for lack of one."""
 
-_WRITERS = ("writes",) * 3
-"""The runs that are added to those of a round. They last long enough to be under way at any fault."""
+_WRITER = "writes"
+"""The kind of run that is in every round. It lasts long enough to be under way at any fault."""
+
+_MIX_COUNT = 3
+"""The number of other runs before the fault. Three servers on one machine leave no time for all kinds."""
 
 
 class ReplicatedExperiment(Experiment):
@@ -73,7 +76,7 @@ class ReplicatedExperiment(Experiment):
                     seen = ended
 
     def _play(self, round_: Round) -> str:
-        self._submit(round_, (*_WRITERS, *round_.before))
+        self._submit(round_, (_WRITER, _WRITER, *round_.before[:_MIX_COUNT]))
         time.sleep(round_.lead_s)
         victim = self._victim(round_)
         at = time.monotonic()
@@ -100,7 +103,7 @@ class ReplicatedExperiment(Experiment):
             time.sleep(round_.hold_s)
             self._await_end()
             self._history.append(Proved(time.monotonic(), round_.number, *fault.prove()))
-            self._submit(round_, _WRITERS)
+            self._submit(round_, (_WRITER,))
             return time.monotonic() - began
         finally:
             fault.heal()
