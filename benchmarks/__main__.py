@@ -29,6 +29,7 @@ LONG_QUESTIONS = (
     "million",
     "page",
     "real_work",
+    "replicas",
     "scheduling_sizes",
     "short_tasks",
 )

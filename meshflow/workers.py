@@ -47,15 +47,13 @@ def run_node(options: "NodeOptions") -> int:
     """As `node.serve.serve`, with an additional message if an old configuration names a MongoDB server that does not
     answer."""
     from meshflow.node.serve import serve
+    from meshflow.node.store_contact import NO_MONGODB_HINT
 
     try:
         return serve(options)
     except StoreUnavailable as problem:
         if options.store_url.startswith("mongodb"):
-            problem.hint = (
-                "MeshFlow needs no MongoDB: leave out the section 'store' of the configuration, and runs are kept in "
-                "the embedded store of this host"
-            )
+            problem.hint = NO_MONGODB_HINT
             problem.add_note(problem.hint)
         raise
 

@@ -64,9 +64,15 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "cloudpickle": ("pickling/pickler.py",),
     "cryptography": ("values/transfer.py", "replication/certificates.py"),
     "networkx": ("models/dag.py",),
-    "pymongo": ("store/mongo.py", "store/mongo_url.py", "replication/admin.py"),
-    "gridfs": ("store/mongo.py",),
-    "bson": ("store/mongo.py",),
+    "pymongo": (
+        *(
+            f"store/mongo{part}.py"
+            for part in ("", "_collections", "_connection", "_errors", "_marker", "_pipeline", "_url")
+        ),
+        "replication/admin.py",
+    ),
+    "gridfs": ("store/mongo_collections.py",),
+    "bson": tuple(f"store/mongo{part}.py" for part in ("", "_collections", "_errors", "_pipeline")),
     "zmq": ("network/",),
     "hiredis": ("keyspace/redis_port.py",),
     "lupa": ("keyspace/lua.py",),

@@ -41,6 +41,7 @@ from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.node.share import Share, ShareOptions
+from meshflow.node.store_contact import contact_store
 from meshflow.node.store_locator import StoreLocator, StoreOptions
 from meshflow.node.watchers import Watchers
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
@@ -48,7 +49,6 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
-from meshflow.protocol.requests import ListNodes, RegisterNode
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
 from meshflow.store.base import Store
@@ -68,9 +68,6 @@ other nodes."""
 
 _NOTIFY_GRACE_S = 5.0
 """The time for the last traces of a node that stops, and then for its last notices."""
-
-_SEEN_WITHIN_S = 60.0
-"""Nodes in the store's list are used as seeds if they were seen within this time, in seconds."""
 
 _REGISTER_S = 60.0
 """The pause between two checks whether this node's entry in the runtime folder still exists."""
@@ -211,9 +208,8 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback else "lan"))
     locator = _store_locator(options, ring)
     opened.callback(locator.close)
-    own = locator.open_early()  # It reports problems now.
+    store_id, stored = await contact_store(locator.open_early, options.store_url)
     drop_early_child()
-    stored = () if own is None else _stored_addresses(own)
     local = [entry.address for entry in folder.peers()]
     # Names are resolved once, here. ZeroMQ would do it in the thread that serves every connection.
     seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored, *locator.seeds)]
@@ -222,7 +218,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     limits = _limit_connections(options.transport)
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
     resources = share.capacity.text(options.slots, loop.time())
-    member = replace(_member(options, me, transport.address, resources), **locator.member_fields())
+    member = replace(_member(options, me, transport.address, resources), store_id=store_id, **locator.member_fields())
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
@@ -311,13 +307,6 @@ def _store_locator(options: NodeOptions, ring: KeyRing) -> StoreLocator:
     return StoreLocator(
         own, state_path(options.mesh, os.environ), partial(state_folder, options.mesh, os.environ), ring
     )
-
-
-def _stored_addresses(store: Store) -> list[str]:
-    """The addresses of the nodes in the list of the store."""
-    (nodes,) = store.perform([ListNodes(time.time() - _SEEN_WITHIN_S)])
-    listed = nodes if isinstance(nodes, tuple) else ()
-    return [node.address for node in listed if isinstance(node, RegisterNode) and node.address]
 
 
 def _member(options: NodeOptions, me: NodeId, address: str, resources: str) -> Member:

@@ -47,6 +47,8 @@ class Member(Struct, tag=46):
     store_generation: int = 0
     """How often its store has moved (`store/location.py`); 0 also if that store has not answered it yet."""
     replica: ReplicaOffer | None = None
+    store_id: str = ""
+    """The id of the MongoDB database that its URL names, which is the same under all names. Empty: unknown."""
 
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""

@@ -61,7 +61,7 @@ def open_replicated(location: Location, files: Certificates, **options: Any) -> 
     if not location.addresses:
         raise StoreUnavailable("no host with a replica of the store is known yet")
     options = {"replicaSet": location.replica_set, **_DRIVER_OPTIONS, **files.client_options, **options}
-    return MongoStore(f"mongodb://{','.join(location.addresses)}", is_movable=True, **options)
+    return MongoStore(f"mongodb://{','.join(location.addresses)}", **options)
 
 
 class Admin:

@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 from meshflow.config.texts import read_text
 from meshflow.errors import StoreError, StoreUnavailable, UsageError
 from meshflow.ids import RunId
-from meshflow.protocol.requests import Answer, RemoveDocument, Request
+from meshflow.protocol.requests import Answer, CreateDocument, Refused, RemoveDocument, Request
 from meshflow.store.mongo import MongoStore
 
 logger = logging.getLogger(__name__)
@@ -52,11 +52,14 @@ class DataStore:
         handle_reconnect: bool = True,
         url: str = "",
         password_file: str = "",
+        copy: bool = True,
+        copy_port: int = 0,
     ) -> None:
         """`connect_timeout` is in milliseconds. Without `username` there is no authentication.
 
         The arguments can come from the section `store` of a configuration: `DataStore(**config.data_store)`. So empty
-        values stand for the defaults, and `url` and `password_file` have the same meaning as there.
+        values stand for the defaults, and `url` and `password_file` have the same meaning as there. `copy` and
+        `copy_port` are for nodes, and are ignored.
 
         Raises:
             UsageError: the password file cannot be read.
@@ -104,7 +107,7 @@ class DataStore:
                 f"a DataStore reads MongoDB, and the configuration names {self._url or 'none'!r}; runs in an embedded "
                 "store have their document at meshflow.Client().run(...).store"
             )
-        self._store = MongoStore(self._url, database=self.database or None, **self._options)
+        self._store = MongoStore(self._url, database=self.database or None, keeps_id=False, **self._options)
 
     def disconnect(self) -> None:
         """Close the connections, if there are any."""
@@ -142,7 +145,8 @@ class DataStore:
         """
         workflow_id = secrets.token_hex(_ID_BYTES)  # created here, so that a repetition creates no second document
         meta = payload if isinstance(payload, dict) else {}
-        self._with_reconnect(lambda store: store.add_document(workflow_id, meta))
+        if isinstance(answer := self._perform(CreateDocument(RunId(workflow_id), {"meta": meta})), Refused):
+            raise UsageError(answer.reason)
         return workflow_id
 
     def get(self, workflow_id: str) -> Any:

@@ -15,6 +15,7 @@ from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import (
+    Answer,
     Append,
     CopyBlob,
     CreateDocument,
@@ -30,7 +31,7 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.protocol.structs import Struct
-from meshflow.store.base import Store
+from meshflow.store.base import Store, through_election
 
 Item = CreateRun | CreateDocument | RemoveDocument | PutBlob | Append | WriteOutput | RegisterNode
 """The requests of an export."""
@@ -71,12 +72,12 @@ def import_items(store: Store, items: Iterable[Item]) -> Imported:
         StoreRefusal: the store cannot keep one of the items.
         StoreUnavailable, StoreError: as `Store.perform`.
     """
-    while isinstance(swept := store.perform([Sweep()])[0], Swept) and not swept.is_done:
+    while isinstance(swept := _answers(store, [Sweep()])[0], Swept) and not swept.is_done:
         pass  # A sweep would remove the first parts of a run that comes back.
     present, imported = _runs_of(store), Imported()
     for batch in _batches(items):
         blobs = [each for each in batch if isinstance(each, PutBlob)]
-        found = store.perform([CopyBlob(each.run, each.run, each.key) for each in blobs])
+        found = _answers(store, [CopyBlob(each.run, each.run, each.key) for each in blobs])
         requests: list[Request] = [each for each, exists in zip(blobs, found, strict=True) if not exists]
         for each in batch:
             is_present = _owner(each) in present
@@ -89,7 +90,7 @@ def import_items(store: Store, items: Iterable[Item]) -> Imported:
 
 
 def _runs_of(store: Store) -> set[RunId]:
-    (records,) = store.perform([ListRuns()])
+    (records,) = _answers(store, [ListRuns()])
     assert isinstance(records, tuple), records
     return {record.run for record in records}
 
@@ -119,8 +120,12 @@ def _batches(items: Iterable[Item]) -> Iterator[list[Item]]:
     yield batch
 
 
+def _answers(store: Store, requests: Sequence[Request]) -> list[Answer]:
+    return through_election(lambda: store.perform(requests))
+
+
 def _perform(store: Store, requests: Sequence[Request]) -> None:
-    for request, answer in zip(requests, store.perform(requests), strict=True):
+    for request, answer in zip(requests, _answers(store, requests), strict=True):
         if isinstance(answer, Refused):
             raise StoreRefusal(f"the store refuses a part of a run: {answer.reason}")
         if answer is False and isinstance(request, Append):

@@ -20,14 +20,24 @@ from meshflow.store.document import (
     items_to_set,
     no_document,
     path_to_get,
+    sections_to_create,
     values_to_add,
 )
-from meshflow.store.mongo_encoding import encode_tree, field_path, path_conditions, references_in, section_of
-from meshflow.store.mongo_table import Bson, Files, Table
+from meshflow.store.mongo_encoding import (
+    encode_tree,
+    field_path,
+    holds_no_file,
+    path_conditions,
+    references_in,
+    section_of,
+)
+from meshflow.store.mongo_table import Bson, Files, Table, Write
 from meshflow.store.rules import MAX_TOKENS
 from meshflow.store.values import LargeValueRef, Refusal
 
 T = TypeVar("T")
+
+TABLE = "workflow-data"
 
 _MODIFIED: Bson = {"$currentDate": {"lastModified": True}}
 
@@ -54,12 +64,28 @@ class MongoDocuments:
         Raises:
             Refusal: it is too large, or the run cannot have one.
         """
-        document_id = self._id(run)
-        if document_id is None:
-            raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
-        head = {"_id": document_id, "tokens": [*tokens]} if tokens else {"_id": document_id}
+        head = self._head(run, tokens)
         self._with_files(run, sections, lambda doc: self._table.insert(head | doc) or None)
         return True
+
+    def plain_write(self, request: CreateDocument | SetFields | ExtendField) -> Write | None:
+        """The one write that usually performs a request, whose answer is then True; None: there is none.
+
+        Raises:
+            Refusal: a value needs a file, or the request is refused.
+        """
+        if isinstance(request, CreateDocument):
+            doc = self._head(request.run, request.tokens) | encode_tree(sections_to_create(request), _refuse_file)
+            return Write(TABLE, "insert", {}, doc)
+        run = workflow_of(request.run)
+        if isinstance(request, ExtendField):
+            path, values = values_to_add(request)
+            query, update = self._extension(request, path, encode_tree(values, _refuse_file))
+            return Write(TABLE, "update", query, update) if values else None
+        items = items_to_set(request)
+        fields = {field_path(request.section, path): encode_tree(value, _refuse_file) for path, value in items}
+        conditions = [*path_conditions(request.section, [path for path, _ in items]), *map(holds_no_file, fields)]
+        return Write(TABLE, "update", self._query(run, conditions), {"$set": fields} | _MODIFIED) if fields else None
 
     def export(self, run: RunId) -> CreateDocument | None:
         """A whole document; None if there is none.
@@ -108,7 +134,8 @@ class MongoDocuments:
 
         def change(values: list[object]) -> Bson | None:
             update = {"$set": dict(zip(field_paths, values, strict=True))} if field_paths else {}
-            return self._change(run, path_conditions(request.section, paths), update | _MODIFIED, field_paths)
+            query = self._query(run, path_conditions(request.section, paths))
+            return self._table.change(query, update | _MODIFIED, field_paths)
 
         for _ in range(_MAX_ATTEMPTS):
             before = self._with_files(run, [value for _, value in items], change)
@@ -129,23 +156,14 @@ class MongoDocuments:
             Refusal: see the description of the request.
         """
         (path, values), run = values_to_add(request), workflow_of(request.run)
-        target = field_path(request.section, path)
-        is_list = {"$or": [{target: {"$exists": False}}, {target: {"$type": "array"}}]}
-        conditions: list[Bson] = [
-            {"tokens": {"$ne": request.token}},
-            is_list,
-            *path_conditions(request.section, [path]),
-        ]
 
-        def change(docs: list[object]) -> Bson | None:
-            tokens = {"$each": [request.token], "$slice": -MAX_TOKENS}
-            push = {"$push": {target: {"$each": docs}, "tokens": tokens}}
-            return self._change(run, conditions, push | _MODIFIED)
+        def change(docs: list[object]) -> bool | None:
+            return self._table.update(*self._extension(request, path, docs)) or None
 
         for _ in range(_MAX_ATTEMPTS):
             if values and self._with_files(run, values, change) is not None:
                 return True
-            if self._change(run, [{"tokens": request.token}], _MODIFIED) is not None:
+            if self._table.update(self._query(run, [{"tokens": request.token}]), _MODIFIED):
                 return True
             tree = self._read(run, request.section, [path])
             if tree is None:
@@ -174,9 +192,26 @@ class MongoDocuments:
 
     # --- parts ---
 
-    def _change(self, run: RunId, conditions: list[Bson], update: Bson, fields: Sequence[str] = ()) -> Bson | None:
-        conditions = [{"_id": self._id(run)}, *conditions]
-        return self._table.change({"$and": conditions}, update, fields)
+    def _head(self, run: RunId, tokens: Sequence[str]) -> Bson:
+        document_id = self._id(run)
+        if document_id is None:
+            raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
+        return {"_id": document_id, "tokens": [*tokens]} if tokens else {"_id": document_id}
+
+    def _query(self, run: RunId, conditions: list[Bson]) -> Bson:
+        return {"$and": [{"_id": self._id(run)}, *conditions]}
+
+    def _extension(self, request: ExtendField, path: Path, docs: list[object]) -> tuple[Bson, Bson]:
+        """The query and the update that add values in their stored form."""
+        target = field_path(request.section, path)
+        is_list = {"$or": [{target: {"$exists": False}}, {target: {"$type": "array"}}]}
+        conditions: list[Bson] = [
+            {"tokens": {"$ne": request.token}},
+            is_list,
+            *path_conditions(request.section, [path]),
+        ]
+        push = {target: {"$each": docs}, "tokens": {"$each": [request.token], "$slice": -MAX_TOKENS}}
+        return self._query(workflow_of(request.run), conditions), {"$push": push} | _MODIFIED
 
     def _read(self, run: RunId, section: str, paths: Sequence[Path]) -> Tree | None:
         """A section of a document, reduced to the given paths, without its large values; None if there is no
@@ -226,6 +261,10 @@ class MongoDocuments:
                 return Pickled(data) if is_pickled else data
             case _:
                 return tree
+
+
+def _refuse_file(_: object) -> str:
+    raise Refusal("a value needs a file")
 
 
 def _busy(run: RunId) -> StoreUnavailable:

@@ -130,6 +130,13 @@ def path_conditions(section: str, paths: Iterable[Path]) -> list[Bson]:
     return conditions
 
 
+def holds_no_file(field: str) -> Bson:
+    """A condition that is false if the value of a field may refer to files."""
+    is_pickle = {f"{field}.{PICKLE_MARK}": {"$exists": True}}
+    is_tree = {field: {"$type": "object"}, "$nor": [is_pickle]}
+    return {"$nor": [is_tree, {field: {"$type": "array"}}, {field: {"$type": "objectId"}}]}
+
+
 # --- run records ---
 
 

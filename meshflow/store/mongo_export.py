@@ -5,7 +5,7 @@ what is missing: records, logs, and then the rest. Only the end and the removal 
 meanwhile are read again, and those that are removed are left out.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from meshflow.errors import StoreError
 from meshflow.ids import RunId, workflow_of
@@ -16,14 +16,14 @@ from meshflow.store.export import Item, creations
 from meshflow.store.mongo_encoding import decode_run
 from meshflow.store.mongo_removals import ids_of
 from meshflow.store.mongo_requests import MongoRequests
-from meshflow.store.mongo_table import Bson, Table
+from meshflow.store.mongo_table import Bson
 
 
 class MongoExport:
     """An export of the tables on which `requests` are performed."""
 
-    def __init__(self, tables: Mapping[str, Table], requests: MongoRequests) -> None:
-        self._tables = tables
+    def __init__(self, requests: MongoRequests) -> None:
+        self._tables = requests.tables
         self._requests = requests
         self._removed: set[RunId] = set()
 

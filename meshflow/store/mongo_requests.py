@@ -6,17 +6,21 @@
     output          by {run, task, attempt, stream, offset}
     workflow-data   by run, as an ObjectId: the documents (`mongo_document.py`)
     nodes           by node
+    store           one document (`mongo_marker.py`)
     removals        by run: removed runs whose data still exists, and notes about orphans (`mongo_removals.py`)
 
 An `_id` with several fields is compared field by field, in this order. So MongoDB's own index on `_id` is enough for
 all searches except those for runs. Large contents are in `data`, or in a GridFS file that `file` names.
+
+Most requests usually need one *plain write*, and consecutive ones are sent together. If such a write fails, it has
+changed nothing and the later ones are not performed. Then its request is performed in full, and the others follow.
 """
 
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import closing
-from itertools import groupby
-from typing import assert_never
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from itertools import chain, groupby, islice
+from typing import Any, assert_never
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.ids import NodeId, RunId, workflow_of
@@ -55,11 +59,12 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.protocol.structs import replace
-from meshflow.store.document import new_section, sections_to_create
+from meshflow.store.base import Asks, perform_with_follow_ups
+from meshflow.store.document import items_to_set, new_section, sections_to_create
 from meshflow.store.mongo_document import DocumentId, MongoDocuments
 from meshflow.store.mongo_encoding import decode_run, encode_run, run_changes
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
-from meshflow.store.mongo_table import TOUCH, Bson, Files, Table
+from meshflow.store.mongo_table import TOUCH, Bson, Files, Pipeline, Table, Write
 from meshflow.store.rules import (
     OPEN_STATES,
     VALUE_BLOBS,
@@ -76,11 +81,19 @@ _INLINE_BYTES = 8 * 1024 * 1024
 
 _MAX_SEQ = 2**63 - 1
 
+_READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
+
+
+def is_read(request: Request) -> bool:
+    """Whether a request writes nothing."""
+    return isinstance(request, _READS) or (isinstance(request, CopyBlob) and request.run == request.source)
+
 
 class MongoRequests:
     """Performs requests on collections and files."""
 
-    def __init__(self, tables: Mapping[str, Table], files: Files, document_id: DocumentId) -> None:
+    def __init__(self, tables: Mapping[str, Table], files: Files, pipeline: Pipeline, document_id: DocumentId) -> None:
+        self.tables, self._pipeline = tables, pipeline
         self._runs, self._log, self._blobs = tables["runs"], tables["log"], tables["blobs"]
         self._output, self._nodes = tables["output"], tables["nodes"]
         self._files = files
@@ -89,16 +102,83 @@ class MongoRequests:
         self._removals = MongoRemovals(tables, files, self.documents)
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
-        """Perform `requests` in order, and return the answers. Consecutive appends and output are sent together."""
-        answers: list[Answer] = []
-        for kind, group in groupby(requests, key=type):
-            if kind is Append:
-                answers += self._append([each.batch for each in group if isinstance(each, Append)])
-            elif kind is WriteOutput:
-                answers += self._write_output([each for each in group if isinstance(each, WriteOutput)])
+        """Perform `requests` in order, and return the answers."""
+        return list(self._answers(requests))
+
+    def perform_asks(self, asks: Asks) -> list[list[Answer]]:
+        """The same for several lists of requests, each with the requests that may follow it."""
+        answers: list[list[Answer]] = []
+        for has_follow_ups, group in groupby(asks, key=lambda ask: bool(ask[1])):
+            if has_follow_ups:
+                answers += [self._perform_ask(*ask) for ask in group]
             else:
-                answers += [self._perform(request) for request in group]
+                lists = [requests for requests, _ in group]
+                together = iter(self.perform([request for requests in lists for request in requests]))
+                answers += [list(islice(together, len(requests))) for requests in lists]
         return answers
+
+    def _perform_ask(self, requests: Sequence[Request], then: Sequence[Request]) -> list[Answer]:
+        answers = chain(self._answers(requests), self._answers(then))
+        return perform_with_follow_ups(lambda _: next(answers), requests, then)
+
+    def _answers(self, requests: Sequence[Request]) -> Iterator[Answer]:
+        """The answers. After an append or a creation that is not True, nothing happens until the next one is taken."""
+        waiting: list[Request] = []
+        for _, found in groupby(requests, key=_kind):
+            group: list[Any] = list(found)
+            if len(group) > 1 and isinstance(group[0], SetFields | CopyBlob):
+                yield from self._pipelined(waiting)
+                yield from self._set_all(group) if isinstance(group[0], SetFields) else self._have_blobs(group)
+                waiting = []
+            else:
+                waiting += group
+        yield from self._pipelined(waiting)
+
+    def _pipelined(self, requests: Sequence[Request]) -> Iterator[Answer]:
+        planned = [(request, self._plain_write(request)) for request in requests]
+        for is_plain, found in groupby(planned, key=lambda pair: pair[1] is not None):
+            group = list(found)
+            writes = [write for _, write in group if write is not None]
+            done, window = 0, len(writes)
+            while done < len(group):
+                sent = writes[done : done + window]
+                count = self._pipeline.write(sent) if is_plain else 0
+                yield from [True] * count
+                done += count
+                window = 2 * count + 1  # So that many failures do not send the rest again and again.
+                if count < len(sent) or not is_plain:
+                    yield self._perform(group[done][0])
+                    done += 1
+
+    def _plain_write(self, request: Request) -> Write | None:
+        """The one write that usually performs a request, whose answer is then True; None: there is none."""
+        with suppress(Refusal):
+            match request:
+                case Append(batch) if len(data := wire.encode(batch, is_sound=True)) <= _INLINE_BYTES:
+                    return Write("log", "insert", {}, self._entry(batch, data))
+                case UpdateRun():
+                    return Write("runs", "update", *_run_update(request, request.started_at))
+                case CreateDocument() | SetFields() | ExtendField():
+                    return self.documents.plain_write(request)
+                case WriteOutput(data=data) if len(data) <= _INLINE_BYTES:
+                    return Write("output", "insert", {}, self._output_doc(request))
+                case PutBlob(run, key, data) if len(data) <= _INLINE_BYTES:
+                    check_blob(key, data)
+                    doc = self._blob(workflow_of(run), key, data)
+                    return Write("blobs", "put", {"_id": doc["_id"], "file": {"$exists": False}}, doc)
+                case CreateRun(record, blobs, None) if not blobs:
+                    return Write("runs", "insert", {}, encode_run(_checked(record)))
+        return None
+
+    def _set_all(self, requests: Sequence[SetFields]) -> list[Answer]:
+        """Set the fields of one section with a single write, unless a request is refused or their keys overlap."""
+        items = {key: value for request in requests for key, value in request.items.items()}
+        with suppress(Refusal):
+            for request in requests:
+                if any(items[key] is not value for key, value in request.items.items()):
+                    items_to_set(request)  # A value that a later one replaces may be invalid.
+            return [self.documents.set(replace(requests[0], items=items))] * len(requests)
+        return list(self._pipelined(requests))
 
     def _perform(self, request: Request) -> Answer:
         try:
@@ -116,10 +196,15 @@ class MongoRequests:
                 return self._read_log(request)
             case GetBlob(run, key):
                 return self._get_blob(workflow_of(run), key)
+            case Append(batch):
+                return self._append(batch)
+            case WriteOutput():
+                self._output.add(self._output_doc(request))
+                return True
             case PutBlob(run, key, data):
                 return self._put_blob(workflow_of(run), key, data)
-            case CopyBlob(run, source, key) if run == source:
-                return self._blobs.read({"_id": {"run": run, "key": key}}, ["file"]) is not None
+            case CopyBlob() if is_read(request):
+                return self._have_blobs([request])[0]
             case CopyBlob(run, source, key):
                 blob = self._get_blob(source, key)
                 return blob is not None and self._put_blob(run, key, blob)
@@ -151,7 +236,7 @@ class MongoRequests:
                 self._nodes.put({"_id": node, "address": address, "seen_at": seen_at, "name": escape_surrogates(name)})
                 return True
             case ForgetNode(node):
-                self._nodes.change({"_id": node}, {"$set": {"address": ""}})
+                self._nodes.update({"_id": node}, {"$set": {"address": ""}})
                 return True
             case ListNodes(since):
                 found = self._nodes.find({"seen_at": {"$gte": since}}, [("_id", 1)])
@@ -164,8 +249,6 @@ class MongoRequests:
                 return self._nodes.remove({"seen_at": {"$lt": before}})
             case Sweep():
                 return self._removals.sweep()
-            case Append() | WriteOutput():
-                raise AssertionError("performed in groups")
             case _:
                 assert_never(request)
 
@@ -173,25 +256,25 @@ class MongoRequests:
 
     def _create(self, request: CreateRun) -> bool:
         sections = sections_to_create(request)
-        record = replace(request.record, arguments=new_section(request.record.arguments, "arguments"))
+        record = _checked(request.record)
         for key, data in request.blobs.items():
             check_blob(key, data)
-        if self._runs.change({"_id": record.run}, TOUCH):
+        if self._runs.update({"_id": record.run}, TOUCH):
             return False
         run = workflow_of(record.run)
-        self._blobs.put_all([self._blob(run, key, data) for key, data in request.blobs.items()])
+        self.perform([PutBlob(run, key, data) for key, data in request.blobs.items()])
         if sections is not None:
             self.documents.create(run, sections)
         if self._runs.insert(encode_run(record)):
             return True
-        self._runs.change({"_id": record.run}, TOUCH)
+        self._runs.update({"_id": record.run}, TOUCH)
         return False
 
     def _create_scheduled(self, request: CreateScheduled) -> bool:
         """Create the run of a schedule, and then update the schedule. If a node dies in between, the next one finds the
         existing run. The run is only created twice if a node pauses in between until the run has ended and was
         removed."""
-        if self._runs.change({"_id": request.schedule, "epoch": {"$lt": request.at}}, TOUCH) is None:
+        if not self._runs.update({"_id": request.schedule, "epoch": {"$lt": request.at}}, TOUCH):
             return False
         is_new = self._create(CreateRun(request.record, {}))
         self._update(UpdateRun(request.schedule, request.at, ended_at=float(request.at)))
@@ -220,13 +303,8 @@ class MongoRequests:
         return tuple(decode_run(doc) for doc in found)
 
     def _update(self, request: UpdateRun) -> bool:
-        changes = run_changes(request)
-        query: Bson = {"_id": request.run, "epoch": {"$lte": request.epoch}}
-        if request.started_at is not None:
-            first = {"$set": {**changes, "started_at": request.started_at}, **TOUCH}
-            if self._runs.change({**query, "started_at": None}, first) is not None:
-                return True
-        return self._runs.change(query, {"$set": changes, **TOUCH}) is not None
+        is_started = request.started_at is not None and self._runs.update(*_run_update(request, request.started_at))
+        return is_started or self._runs.update(*_run_update(request, None))
 
     def _pause(self, request: PauseRun) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
@@ -234,15 +312,15 @@ class MongoRequests:
         if doc is None:
             return False
         changed = wire.encode(with_pause(wire.decode(RunRecord, doc["created"]), request.at))
-        return self._runs.change(query, {"$set": {"created": changed}, **TOUCH}) is not None
+        return self._runs.update(query, {"$set": {"created": changed}, **TOUCH})
 
     def _ask_stop(self, request: AskStop) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
         lower = {"stop": {"$in": list(outranked_by(request.stop))}}
         stop_fields = {"stop": request.stop.value, "stop_reason": escape_surrogates(request.reason)}
-        if self._runs.change({**query, **lower}, {"$set": stop_fields, **TOUCH}) is not None:
+        if self._runs.update({**query, **lower}, {"$set": stop_fields, **TOUCH}):
             return True
-        return self._runs.change(query, TOUCH) is not None
+        return self._runs.update(query, TOUCH)
 
     def _remove_document(self, run: RunId) -> bool:
         is_removed = self.documents.remove(run)
@@ -255,22 +333,13 @@ class MongoRequests:
 
     # --- log ---
 
-    def _append(self, batches: Sequence[Batch]) -> list[bool]:
-        docs = [
-            {
-                "_id": {"run": batch.run, "seq": batch.seq},
-                "token": batch.token,
-                "at": batch.at,
-                **self._body(workflow_of(batch.run), "log", wire.encode(batch, is_sound=True)),
-            }
-            for batch in batches
-        ]
-        answers: list[bool] = []
-        while len(answers) < len(docs):
-            answers += [True] * self._log.insert_all(docs[len(answers) :])
-            if len(answers) < len(docs):
-                answers.append(self._is_same_entry(docs[len(answers)]))
-        return answers
+    def _append(self, batch: Batch) -> bool:
+        doc = self._entry(batch, wire.encode(batch, is_sound=True))
+        return self._log.insert(doc) or self._is_same_entry(doc)
+
+    def _entry(self, batch: Batch, data: bytes) -> Bson:
+        head = {"_id": {"run": batch.run, "seq": batch.seq}, "token": batch.token, "at": batch.at}
+        return head | self._body(workflow_of(batch.run), "log", data)
 
     def _is_same_entry(self, doc: Bson) -> bool:
         """Whether the existing entry at this position is the same one. This happens if the answer to an earlier attempt
@@ -308,24 +377,18 @@ class MongoRequests:
             self._files.delete([before["file"]])
         return True
 
+    def _have_blobs(self, requests: Sequence[CopyBlob]) -> list[bool]:
+        docs = self._blobs.find({"_id": {"$in": [{"run": each.run, "key": each.key} for each in requests]}}, fields=())
+        found = {(doc["_id"]["run"], doc["_id"]["key"]) for doc in docs}
+        return [(each.run, each.key) in found for each in requests]
+
     def _blob(self, run: RunId, key: str, data: bytes) -> Bson:
         return {"_id": {"run": run, "key": key}, **self._body(run, "blob", data)}
 
-    def _write_output(self, chunks: Sequence[WriteOutput]) -> list[bool]:
-        self._output.add_all(
-            [
-                {
-                    "_id": {
-                        **{"run": chunk.run, "task": escape_surrogates(chunk.task), "attempt": chunk.attempt},
-                        **{"stream": chunk.stream, "offset": chunk.offset},
-                    },
-                    "at": chunk.at,
-                    **self._body(workflow_of(chunk.run), "output", chunk.data),
-                }
-                for chunk in chunks
-            ]
-        )
-        return [True] * len(chunks)
+    def _output_doc(self, chunk: WriteOutput) -> Bson:
+        key = {"run": chunk.run, "task": escape_surrogates(chunk.task), "attempt": chunk.attempt}
+        key |= {"stream": chunk.stream, "offset": chunk.offset}
+        return {"_id": key, "at": chunk.at, **self._body(workflow_of(chunk.run), "output", chunk.data)}
 
     def _read_output(self, request: ReadOutput) -> tuple[WriteOutput, ...]:
         query: Bson = {"_id": ids_of(request.run)}
@@ -355,6 +418,26 @@ class MongoRequests:
         if data is None:
             raise StoreError(f"the file {doc['file']} of {doc['_id']} is missing; was it removed by another program?")
         return data
+
+
+def _kind(request: Request) -> object:
+    """The same for requests that can become one: those that set fields of a section, and those that look for blobs."""
+    if isinstance(request, SetFields):
+        return workflow_of(request.run), request.section
+    return CopyBlob if isinstance(request, CopyBlob) and is_read(request) else object()
+
+
+def _run_update(request: UpdateRun, started_at: float | None) -> tuple[Bson, Bson]:
+    """The query and the update. With `started_at`, they are for a run that has not started."""
+    query: Bson = {"_id": request.run, "epoch": {"$lte": request.epoch}}
+    changes = run_changes(request)
+    if started_at is not None:
+        query["started_at"], changes["started_at"] = None, started_at
+    return query, {"$set": changes, **TOUCH}
+
+
+def _checked(record: RunRecord) -> RunRecord:
+    return replace(record, arguments=new_section(record.arguments, "arguments"))
 
 
 def _node_of(doc: Bson) -> RegisterNode:

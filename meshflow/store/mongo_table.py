@@ -1,11 +1,10 @@
-"""The MongoDB operations that MeshFlow uses, so that only `mongo.py` depends on pymongo.
+"""The MongoDB operations that MeshFlow uses, so that the requests do not depend on pymongo.
 
-Every write changes a single document and is atomic. The operations named `…_all` are atomic for each document
-separately.
+Every write changes a single document and is atomic.
 """
 
 from collections.abc import Generator, Sequence
-from typing import Any, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from meshflow.ids import RunId
 
@@ -14,6 +13,23 @@ Bson = dict[str, Any]
 
 TOUCH: Bson = {"$inc": {"writes": 1}}
 """An update that changes only a counter. When a majority has acknowledged it, the existing data is safe, too."""
+
+
+class Write(NamedTuple):
+    """A write that can be sent with others. It fails if it would insert an `_id` that exists, or update nothing."""
+
+    table: str
+    kind: Literal["insert", "put", "update"]
+    """`put` replaces the document that matches the query, or else inserts."""
+    query: Bson
+    doc: Bson
+
+
+class Pipeline(Protocol):
+    """Sends many writes in few commands."""
+
+    def write(self, writes: Sequence[Write]) -> int:
+        """Perform writes in order, until one fails or is too large. Returns the number of those before it."""
 
 
 class Table(Protocol):
@@ -26,24 +42,21 @@ class Table(Protocol):
             Refusal: it is too large.
         """
 
-    def insert_all(self, docs: Sequence[Bson]) -> int:
-        """Insert documents in order, until an `_id` already exists. Returns the number of inserted documents."""
-
-    def add_all(self, docs: Sequence[Bson]) -> None:
-        """Insert the documents whose `_id` does not exist yet, and touch the others."""
-
-    def put_all(self, docs: Sequence[Bson]) -> None:
-        """Insert documents, or replace those with the same `_id`."""
+    def add(self, doc: Bson) -> None:
+        """Insert a document if its `_id` does not exist yet, and otherwise touch the existing one."""
 
     def put(self, doc: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """Insert a document, or replace the one with the same `_id`. Returns the replaced one."""
 
-    def change(self, query: Bson, update: Bson, fields: Sequence[str] = ()) -> Bson | None:
-        """Update one document that matches the query. Returns its previous form; None if there is none.
+    def update(self, query: Bson, update: Bson) -> bool:
+        """Update one document that matches the query. Returns whether there is one.
 
         Raises:
             Refusal: the document would become too large.
         """
+
+    def change(self, query: Bson, update: Bson, fields: Sequence[str] = ()) -> Bson | None:
+        """As `update`, but returns the previous form of the document; None if there is none."""
 
     def read(self, query: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """One document that matches the query."""

@@ -41,6 +41,15 @@ def options_of(url: str) -> list[str]:
     return _parts(url)[3]
 
 
+def auth_source(url: str) -> str:
+    """The database in which MongoDB looks up the user of a URL; empty if it names no user."""
+    parsed = _parse(url.partition("://")[2])
+    if parsed is None or not parsed["username"]:
+        return ""
+    options = {name.lower(): value for name, value in parsed["options"].items()}
+    return str(options.get("authsource") or parsed["database"] or "admin")
+
+
 def _parts(url: str) -> tuple[str, str, str, list[str]]:
     """The scheme, the hosts, the database and the names of the options."""
     scheme, _, rest = url.partition("://")

@@ -85,7 +85,7 @@ def _is_needed(request: Request) -> bool:
 
 
 def _answers(store: Store, group: Sequence[_Submission]) -> list[list[Answer]]:
-    """The answers for each of these. Only a store with transactions saves time by going on with further requests."""
+    """The answers for each of these. A store that commits a batch at once saves time by going on with further ones."""
     if any(submission.then for submission in group) and (perform_asks := getattr(store, "perform_asks", None)):
         return list(perform_asks([(submission.requests, submission.then) for submission in group]))
     answers = iter(store.perform([request for submission in group for request in submission.requests]))

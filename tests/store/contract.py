@@ -11,6 +11,7 @@ store. The fixture closes the handles that it gave out.
 """
 
 from tests.store.contract_base import StoreFactory
+from tests.store.contract_batches import BatchContract
 from tests.store.contract_cache import CacheContract
 from tests.store.contract_copies import CopyContract
 from tests.store.contract_document import DocumentContract
@@ -23,6 +24,13 @@ __all__ = ["StoreContract", "StoreFactory"]
 
 
 class StoreContract(
-    RunContract, LogContract, DocumentContract, RemovalContract, CacheContract, CopyContract, ScheduleContract
+    RunContract,
+    LogContract,
+    DocumentContract,
+    RemovalContract,
+    CacheContract,
+    CopyContract,
+    ScheduleContract,
+    BatchContract,
 ):
     """All of it."""

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from meshflow.protocol.requests import (
+    CreateDocument,
     ExtendField,
     GetField,
     Pickled,
@@ -369,3 +370,24 @@ class DocumentContract(ContractPart):
         assert ask(store, ExtendField(DAG, "data", "list", (1,), "token")) is True
         assert get(store, "") == (True, {"x": 1, "list": [1]})
         assert ask(store, GetField(DAG, "data", "x")) == (True, 1)
+
+    # --- documents without runs ---
+
+    def test_a_document_is_created_without_a_run_and_kept_if_it_exists(self, store: Store) -> None:
+        large = Pickled(b"x" * (LARGE_BYTES + 1))
+        first = [CreateDocument(RUN, {"data": {"x": 1}}), CreateDocument(OTHER, {"meta": {"x": large}})]
+        again = [CreateDocument(run, {"data": {"x": 2}}) for run in (RUN, OTHER)]
+        assert store.perform([*first, *again]) == [True] * 4
+        reads = [GetField(run, section, "") for run in (RUN, OTHER) for section in ("meta", "data")]
+        assert store.perform(reads) == [(True, {}), (True, {"x": 1}), (True, {"x": large}), (True, {})]
+
+    def test_a_created_document_remembers_the_tokens_that_it_was_given(self, store: Store) -> None:
+        ask(store, CreateDocument(RUN, {"data": {"list": [1]}}, ("old",)))
+        store.perform([ExtendField(RUN, "data", "list", (1,), "old"), ExtendField(RUN, "data", "list", (2,), "new")])
+        assert ask(store, GetField(RUN, "data", "list")) == (True, [1, 2])
+
+    @pytest.mark.parametrize("document", [{"data": {"x": 2**64}}, {"data": 5}, {"other": {}}])
+    def test_an_invalid_document_is_not_created(self, store: Store, document: dict[str, object]) -> None:
+        refused, created = store.perform([CreateDocument(RUN, document), CreateDocument(OTHER, {})])
+        assert (type(refused), created) == (Refused, True)
+        assert ask(store, SetFields(RUN, "data", {"x": 1})) is False

@@ -48,6 +48,8 @@ class MongodStandIn:
         self.commands: deque[Document] = deque(maxlen=50)
         """The latest commands, greetings aside."""
         self.fault: _Fault | None = None
+        self.read_error_count = 0
+        """The number of further reads of documents that fail, as while there is no majority."""
         self._faults: deque[_Fault] = deque()
         self._lock = threading.Lock()
         self._connections: list[socket.socket] = []
@@ -116,6 +118,9 @@ class MongodStandIn:
         with self._lock:
             if name not in ("hello", "ismaster"):  # which come whenever a driver likes
                 self.commands.append(command)
+            if self.read_error_count and command.get("find") == "workflow-data":
+                self.read_error_count -= 1
+                return {"ok": 0.0, "code": 134, "errmsg": "no majority yet"}
             fault = self._fault_for(name)
             if fault is not None and fault.kind == "request lost":
                 return None

@@ -81,6 +81,7 @@ class Databases:
 
     def __init__(self, address: str) -> None:
         self.address = address
+        self.term = 1
         self.has_quorum = True
         """Whether it passes for a replica set when indexes are made."""
         self.collections: dict[tuple[str, str], Collection] = {}
@@ -114,7 +115,7 @@ class Databases:
         return {
             **{"helloOk": True, "isWritablePrimary": True, "ismaster": True, "secondary": False, "readOnly": False},
             **{"setName": "standin", "setVersion": 1, "hosts": [self.address], "me": self.address},
-            **{"primary": self.address, "electionId": ObjectId("7fffffff0000000000000001")},
+            **{"primary": self.address, "electionId": ObjectId(f"7fffffff{self.term:016x}")},
             **{"maxBsonObjectSize": MAX_DOCUMENT_BYTES, "maxMessageSizeBytes": 48_000_000},
             **{"maxWriteBatchSize": 100_000, "minWireVersion": 0, "maxWireVersion": 21},
             **{"logicalSessionTimeoutMinutes": 30, "localTime": datetime.now(UTC), "connectionId": 1},
@@ -311,6 +312,8 @@ def _one_by_one(command: Document, statements: list[Document], perform: Callable
 
 
 def _upserted(query: Document, update: Document) -> Document:
-    if query.keys() != {"_id"}:
+    if "_id" in update.get("$setOnInsert", ()):
+        raise ServerError(66, "Performing an update on the path '_id' would modify the immutable field '_id'")
+    if {name for name, condition in query.items() if condition != {"$exists": False}} != {"_id"}:
         raise unsupported({"upsert": query})
     return updated({"_id": query["_id"]}, update, is_insert=True)

@@ -19,6 +19,7 @@ MAX_LEVELS = 100
 
 _NULL, _NUMBER, _STRING, _OBJECT, _ARRAY, _BINARY, _OBJECT_ID, _BOOL, _DATE = range(9)
 _TYPES = {"object": _OBJECT, "array": _ARRAY, "string": _STRING, "bool": _BOOL, "null": _NULL, "number": _NUMBER}
+_TYPES["objectId"] = _OBJECT_ID
 
 
 class ServerError(Exception):

@@ -20,6 +20,8 @@ from meshflow.protocol.records import Batch, State, Stop, TaskEnded, Value
 from meshflow.protocol.requests import (
     Append,
     AskStop,
+    CopyBlob,
+    CreateDocument,
     CreateRun,
     ExtendField,
     GetBlob,
@@ -46,6 +48,7 @@ from tests.store.mongod_standin import MongodStandIn
 
 LARGE = b"x" * (LARGE_BYTES + 1)
 HUGE = b"x" * (17 * 1024 * 1024)
+MAJORITY = {"w": "majority", "j": True, "wtimeout": 20_000}
 
 
 @pytest.fixture
@@ -167,7 +170,10 @@ def test_gridfs_files_are_deleted_when_value_is_overwritten_or_removed(
     assert file_count(database) == 2
     ask(store, PutBlob(RUN, "key", b"small"))
     assert file_count(database) == 1
-    ask(store, RemoveDocument(RUN))
+    ask(store, SetFields(RUN, "data", {"list": [LARGE]}))
+    store.perform([SetFields(RUN, "data", {"d": 1}), PutBlob(RUN, "key", b""), SetFields(RUN, "data", {"list": 1})])
+    assert file_count(database) == 0
+    store.perform([SetFields(RUN, "data", {"d": LARGE}), RemoveDocument(RUN)])
     assert file_count(database) == 0
 
 
@@ -200,6 +206,8 @@ def test_a_document_that_would_get_too_large_is_refused_and_stays_as_it_was(stor
         answer = ask(store, request)
         assert isinstance(answer, Refused)
         assert "16 MB" in answer.reason
+    spectra = ask(store, ExtendField(RUN, "data", "list", (bytes(50_000),) * 400, "token"))
+    assert "join small values into one" in spectra.reason
     assert isinstance(ask(store, SetFields(RUN, "data", {"b": text * 2})), Refused)
     assert isinstance(ask(store, create(OTHER, data={"b": text * 2})), Refused)
     assert store.perform([LoadRun(OTHER), GetField(RUN, "data", "b")]) == [None, (False, None)]
@@ -239,7 +247,21 @@ def test_unencodable_key_or_number_raises_store_error(store: MongoStore, key: st
 # --- how it asks ---
 
 
-def test_writes_and_reads_use_majority_concern_with_journal(store: MongoStore, mongod: MongodStandIn) -> None:
+def sent(mongod: MongodStandIn) -> list[tuple[str, str, object]]:
+    """The commands since the last call: their names, their collections, and their write or read concerns."""
+    commands, found = [*mongod.commands], []
+    mongod.commands.clear()
+    for command in commands:
+        name, concern = next(iter(command)), command.get("writeConcern") or command.get("readConcern", {}).get("level")
+        found.append((name, command[name], concern))
+    return found
+
+
+@pytest.mark.parametrize("option", ["", "?directConnection=true"])
+def test_a_batch_waits_for_the_majority_once_if_it_can_see_elections(
+    mongo_url: str, mongod: MongodStandIn, option: str
+) -> None:
+    store = MongoStore(mongo_url + option)
     ask(store, create())
     mongod.commands.clear()
     batch: list[Request] = [
@@ -255,30 +277,68 @@ def test_writes_and_reads_use_majority_concern_with_journal(store: MongoStore, m
         ReadLog(RUN),
     ]
     store.perform([*batch, GetField(RUN, "data", "x"), GetBlob(RUN, "k"), ListRuns(), end(), RemoveRun(RUN), Sweep()])
-    by_name: dict[str, list[dict[str, Any]]] = {}
-    for command in mongod.commands:
-        by_name.setdefault(next(iter(command)), []).append(command)
-    assert by_name.keys() >= {"insert", "update", "findAndModify", "delete", "find"}
-    for name in ("insert", "update", "findAndModify", "delete"):
-        for command in by_name[name]:
-            assert command["writeConcern"] == {"w": "majority", "j": True, "wtimeout": 20_000}
-    for command in by_name["find"]:
-        assert command["readConcern"]["level"] == "majority"
+    commands = sent(mongod)
+    store.close()
+    assert {name for name, _, _ in commands} >= {"insert", "update", "findAndModify", "delete", "find"}
+    assert commands[-1] == ("update", "store", MAJORITY)
+    concerns = {str(concern) for _, table, concern in commands if table != "store"}
+    assert concerns == ({str(MAJORITY), "majority"} if option else {"{'w': 1}", "local"})
 
 
-def test_consecutive_appends_are_sent_as_one_insert(store: MongoStore, mongod: MongodStandIn) -> None:
-    ask(store, LoadRun(RUN))
+def test_a_batch_of_reads_writes_nothing_and_first_lets_a_new_primary_catch_up(
+    store: MongoStore, mongod: MongodStandIn
+) -> None:
     mongod.commands.clear()
-    store.perform([Append(Batch(RUN, seq, "token", ())) for seq in range(64)])
-    assert [next(iter(command)) for command in mongod.commands] == ["insert"]
+    reads = [("find", "runs", "majority"), ("find", "store", "majority")]
+    for first in ([("find", "store", "linearizable")], []):
+        assert ask(store, LoadRun(RUN)) is None
+        assert sent(mongod) == [*first, *reads]
+
+
+RUNS = [RunId(f"{number:024x}") for number in range(20)]
+GROUPS: dict[str, list[Request]] = {
+    "appends": [Append(Batch(RUN, seq, "token", ())) for seq in range(20)],
+    "fields of one run": [SetFields(RUN, "data", {f"k{number % 7}": {"n": number}}) for number in range(20)],
+    "fields of many runs": [SetFields(run, "data", {"a.b": Pickled(b"p")}) for run in RUNS],
+    "extensions": [ExtendField(RUN, "data", "list", (1,), run) for run in RUNS],
+    "updates": [UpdateRun(run, 1, started_at=1.0) for run in RUNS],
+    "blobs": [PutBlob(run, "key", b"1") for run in RUNS],
+    "probes": [CopyBlob(run, run, "old") for run in RUNS],
+    "output": [WriteOutput(run, "t", 1, "stdout", 0, b"1") for run in RUNS],
+    "documents": [CreateDocument(RunId(f"f{run[1:]}"), {}) for run in RUNS],
+    "records": [CreateRun(record(RunId(f"{run}/dag:1")), {}) for run in RUNS],
+}
+
+
+@pytest.mark.parametrize("name", GROUPS)
+def test_consecutive_requests_of_a_kind_are_one_command(store: MongoStore, mongod: MongodStandIn, name: str) -> None:
+    store.perform([create(run, data={"a": {"b": Pickled(b"old")}}) for run in (RUN, *RUNS)])
+    store.perform([PutBlob(run, "old", b"") for run in RUNS])
+    mongod.commands.clear()
+    assert store.perform(GROUPS[name]) == [True] * 20
+    assert len([table for _, table, _ in sent(mongod) if table != "store"]) == 1
+
+
+def test_follow_ups_share_the_commit_and_stop_at_a_refused_append(store: MongoStore, mongod: MongodStandIn) -> None:
+    def append(run: RunId, seq: int, token: str = "mine") -> Append:
+        return Append(Batch(run, seq, token, ()))
+
+    store.perform([append(RUN, 0, "rival"), append(OTHER, 2, "rival")])
+    mongod.commands.clear()
+    asks = [([append(RUN, 0), append(RUN, 1)], [append(RUN, 2)]), ([LoadRun(RUN)], []), ([LoadRun(OTHER)], [])]
+    asks += [([append(OTHER, 0)], [append(OTHER, seq) for seq in (1, 2, 3)])]
+    assert store.perform_asks(asks) == [[False, True], [None], [None], [True, True, False]]
+    assert [concern for _, _, concern in sent(mongod)].count(MAJORITY) == 1
+    assert [len(log) for log in store.perform([ReadLog(RUN), ReadLog(OTHER)])] == [2, 3]
 
 
 def test_url_options_override_defaults(mongo_url: str) -> None:
     store = MongoStore(f"{mongo_url}?serverselectiontimeoutms=123&appName=mine")
-    options = store._client.options
+    options = store._connection.client.options
     assert options.server_selection_timeout == 0.123
     assert options.pool_options.appname == "mine"
     assert options.pool_options.socket_timeout == 30.0
+    assert options.heartbeat_frequency + options.pool_options.connect_timeout == 2.5
     store.close()
 
 
@@ -294,7 +354,7 @@ def test_stale_epoch_cannot_set_started_at(store: MongoStore) -> None:
 
 def test_creating_a_run_whose_document_is_there_keeps_the_document(store: MongoStore) -> None:
     """As after an attempt that was cut short before the record was written."""
-    store._requests.documents.create(RUN, {"meta": {}, "data": {"x": 1}})
+    ask(store, CreateDocument(RUN, {"data": {"x": 1}}))
     assert ask(store, CreateRun(record(), {}, {"meta": {}, "data": {"x": 2}})) is True
     assert ask(store, GetField(RUN, "data", "x")) == (True, 1)
 
@@ -307,13 +367,13 @@ def test_only_one_of_two_concurrent_creates_wins(
 ) -> None:
     """The rival comes after the look whether the run exists."""
     rival = MongoStore(mongo_url)
-    put_all = store._requests._blobs.put_all
+    create_document = store._tentative.documents.create
 
-    def put_all_after_rival(forms: Sequence[dict[str, Any]]) -> None:
+    def create_after_rival(*arguments: Any) -> bool:
         assert ask(rival, create(name="rival")) is True
-        put_all(forms)
+        return create_document(*arguments)
 
-    monkeypatch.setattr(store._requests._blobs, "put_all", put_all_after_rival)
+    monkeypatch.setattr(store._tentative.documents, "create", create_after_rival)
     assert ask(store, create(name="mine")) is False
     assert load(store).name == "rival"
     rival.close()
@@ -325,14 +385,14 @@ def test_a_large_value_that_is_overwritten_while_it_is_read_is_read_again(
 ) -> None:
     rival = MongoStore(mongo_url)
     ask(store, create(data={"x": LARGE}))
-    get, changes = store._requests._files.get, [change]
+    get, changes = store._durable._files.get, [change]
 
     def get_after_rival(reference: object) -> bytes | None:
         if changes:
             assert ask(rival, changes.pop()) is True
         return get(reference)
 
-    monkeypatch.setattr(store._requests._files, "get", get_after_rival)
+    monkeypatch.setattr(store._durable._files, "get", get_after_rival)
     assert ask(store, GetField(RUN, "data", "x")) == (True, change.items["x"])
     rival.close()
 
@@ -342,7 +402,7 @@ def test_write_is_retried_when_blocking_path_changes_concurrently(
 ) -> None:
     rival = MongoStore(mongo_url)
     ask(store, create(data={"a": 5, "b": 5}))
-    read = store._requests.documents._table.read
+    read = store._tentative.documents._table.read
     changes = [SetFields(RUN, "data", {"a": {}}), SetFields(RUN, "data", {"b": {}})]
 
     def read_after_rival(query: dict[str, Any], fields: Sequence[str] = ()) -> dict[str, Any] | None:
@@ -350,7 +410,7 @@ def test_write_is_retried_when_blocking_path_changes_concurrently(
             assert ask(rival, changes.pop(0)) is True
         return read(query, fields)
 
-    monkeypatch.setattr(store._requests.documents._table, "read", read_after_rival)
+    monkeypatch.setattr(store._tentative.documents._table, "read", read_after_rival)
     assert ask(store, SetFields(RUN, "data", {"a.x": LARGE})) is True
     assert ask(store, ExtendField(RUN, "data", "b.x", (LARGE,), "token")) is True
     assert ask(store, GetField(RUN, "data", "")) == (True, {"a": {"x": LARGE}, "b": {"x": [LARGE]}})

@@ -90,6 +90,34 @@ def test_runs_complete_despite_dropped_connections(mongo_mesh: RealMesh, server:
         assert [line for line in printed(run) if line.startswith("This")] == [f"This is task #{n}" for n in (1, 2, 3)]
 
 
+READING = """
+import os, time
+from pathlib import Path
+from meshflow import task, workflow
+
+@task
+def read(*, store):
+    store.set("value", 5)
+    while not (Path(os.environ["MESHFLOW_TEST_FOLDER"]) / "gate").exists():
+        time.sleep(0.01)
+    print(store.get("value"))
+
+@workflow
+def reading():
+    read()
+"""
+
+
+def test_a_read_of_a_task_waits_for_the_store(mongo_mesh: RealMesh, server: MongodStandIn) -> None:
+    run = mongo_mesh.submit(mongo_mesh.write("reading.py", READING))
+    eventually(lambda: run.store.get("value"), "the task runs")
+    server.read_error_count = 3
+    (mongo_mesh.work / "gate").touch()
+    assert finish(run) is State.COMPLETED, run.reason
+    assert (printed(run), server.read_error_count) == (["5"], 0)
+    assert len({each.member.store_id for each in mongo_mesh.client().nodes()} - {""}) == 1
+
+
 PUSHING = """
 from meshflow.models import Dag
 from meshflow.tasks import PythonTask

@@ -3,6 +3,8 @@
 import re
 from dataclasses import replace
 
+import pytest
+
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State
@@ -72,6 +74,18 @@ def test_large_clock_skew_is_reported(mesh: FakeMesh) -> None:
 def test_nodes_with_different_stores_are_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, store="mongodb://lab9/meshflow")
     assert codes(mesh) == ["several_stores"]
+
+
+@pytest.mark.parametrize(
+    ("host", "store_id", "expected"),
+    [("b", "1", []), ("a", "", []), ("b", "", ["several_stores"]), ("a", "2", ["several_stores"])],
+)
+def test_the_id_of_a_store_counts_before_its_name(
+    mesh: FakeMesh, host: str, store_id: str, expected: list[str]
+) -> None:
+    mesh.alice.member = replace(mesh.alice.member, store="mongodb://a/lab", store_id="1")
+    mesh.bob.member = replace(mesh.bob.member, store=f"mongodb://{host}/lab", store_id=store_id)
+    assert codes(mesh) == expected
 
 
 def test_store_error_and_unresponsive_node_are_reported(mesh: FakeMesh) -> None:

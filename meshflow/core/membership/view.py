@@ -73,7 +73,7 @@ def record_length(record: Member) -> int:
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
-    return sum(map(len, texts)) + len(record.queues) + len(record.resources)
+    return sum(map(len, texts)) + len(record.queues) + len(record.resources) + len(record.store_id)
 
 
 def part_of(member: NodeId) -> int:
