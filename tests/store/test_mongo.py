@@ -279,10 +279,17 @@ def test_a_batch_waits_for_the_majority_once_if_it_can_see_elections(
     store.perform([*batch, GetField(RUN, "data", "x"), GetBlob(RUN, "k"), ListRuns(), end(), RemoveRun(RUN), Sweep()])
     commands = sent(mongod)
     store.close()
-    assert {name for name, _, _ in commands} >= {"insert", "update", "findAndModify", "delete", "find"}
     assert commands[-1] == ("update", "store", MAJORITY)
-    concerns = {str(concern) for _, table, concern in commands if table != "store"}
-    assert concerns == ({str(MAJORITY), "majority"} if option else {"{'w': 1}", "local"})
+    write, read = (MAJORITY, "majority") if option else ({"w": 1}, "local")
+    for name, wanted in {
+        "insert": write,
+        "update": write,
+        "findAndModify": write,
+        "delete": write,
+        "find": read,
+    }.items():
+        concerns = [concern for each, table, concern in commands if each == name and table != "store"]
+        assert concerns == [wanted] * max(1, len(concerns)), name
 
 
 def test_a_batch_of_reads_writes_nothing_and_first_lets_a_new_primary_catch_up(
