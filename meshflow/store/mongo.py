@@ -37,10 +37,10 @@ from meshflow.store.export import Item
 from meshflow.store.mongo_collections import (
     MAX_DOCUMENT_BYTES,
     TABLES,
-    GridFiles,
-    MongoTable,
     document_id,
     make_indexes,
+    open_files,
+    open_table,
 )
 from meshflow.store.mongo_connection import Connection, Term
 from meshflow.store.mongo_encoding import encode_tree
@@ -189,8 +189,8 @@ class MongoStore:
 
     def _requests_on(self, database: Database[Bson], snapshot: ClientSession | None = None) -> MongoRequests:
         guard = self._connection.check_pin
-        tables = {name: MongoTable(database[name], guard, snapshot) for name in TABLES}
-        return MongoRequests(tables, GridFiles(database, guard, snapshot), MongoPipeline(database, guard), document_id)
+        tables = {name: open_table(database[name], guard, snapshot) for name in TABLES}
+        return MongoRequests(tables, open_files(database, guard, snapshot), MongoPipeline(database, guard), document_id)
 
     def _prepare(self) -> None:
         def build() -> None:

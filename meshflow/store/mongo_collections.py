@@ -23,7 +23,7 @@ from pymongo.errors import (
 
 from meshflow.ids import RunId
 from meshflow.store.mongo_errors import error_text
-from meshflow.store.mongo_table import TOUCH, Bson
+from meshflow.store.mongo_table import TOUCH, Bson, Files, Table
 from meshflow.store.rules import LARGE_BYTES
 from meshflow.store.values import Refusal
 
@@ -73,16 +73,24 @@ def document_id(run: RunId) -> ObjectId | None:
     return ObjectId(run) if ObjectId.is_valid(run) else None
 
 
+def open_table(collection: Collection[Bson], guard: Callable[[], None], snapshot: ClientSession | None = None) -> Table:
+    """A collection, which is read as of `snapshot`. `guard` is called before each write, and may raise."""
+    return _Collection(collection, guard, snapshot)
+
+
+def open_files(database: Database[Bson], guard: Callable[[], None], snapshot: ClientSession | None = None) -> Files:
+    """The same for the files of a database."""
+    return _GridFiles(database, guard, snapshot)
+
+
 def _projection(names: Sequence[str]) -> dict[str, int]:
     return dict.fromkeys(names, 1) or {"_id": 1}
 
 
-class MongoTable:
-    """A collection of MongoDB as a `Table`. `guard` is called before each write, and may raise."""
+class _Collection:
+    """A collection of MongoDB as a `Table`."""
 
-    def __init__(
-        self, collection: Collection[Bson], guard: Callable[[], None], snapshot: ClientSession | None = None
-    ) -> None:
+    def __init__(self, collection: Collection[Bson], guard: Callable[[], None], snapshot: ClientSession | None) -> None:
         self._collection, self._guard, self._snapshot = collection, guard, snapshot
 
     @property
@@ -128,12 +136,10 @@ class MongoTable:
         return self._writer.delete_many(query).deleted_count
 
 
-class GridFiles:
-    """GridFS as `Files`. Files have the tag `workflow_id`, as in Lightflow. `guard` is as in `MongoTable`."""
+class _GridFiles:
+    """GridFS as `Files`. Files have the tag `workflow_id`, as in Lightflow."""
 
-    def __init__(
-        self, database: Database[Bson], guard: Callable[[], None], snapshot: ClientSession | None = None
-    ) -> None:
+    def __init__(self, database: Database[Bson], guard: Callable[[], None], snapshot: ClientSession | None) -> None:
         self._guard, self._snapshot = guard, snapshot
         self._files, self._chunks = database["fs.files"], database["fs.chunks"]
         self._grid = gridfs.GridFS(database)

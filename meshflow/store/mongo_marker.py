@@ -16,7 +16,7 @@ from pymongo.read_concern import ReadConcern
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.structs import Struct
-from meshflow.store.mongo_collections import MongoTable
+from meshflow.store.mongo_collections import open_table
 from meshflow.store.mongo_connection import MAJORITY_MS, Connection
 from meshflow.store.mongo_table import TOUCH, Bson
 
@@ -39,7 +39,7 @@ class Marker:
         """Empty as long as no marker was seen."""
         self._name, self._keeps_id = connection.name, keeps_id
         self._collection = connection.durable["store"]
-        self._table = MongoTable(self._collection, connection.check_pin)
+        self._table = open_table(self._collection, connection.check_pin)
 
     def catch_up(self) -> None:
         """Wait until the primary of a set knows all that a majority has. Just after its election it does not."""

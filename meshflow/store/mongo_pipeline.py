@@ -25,7 +25,7 @@ _NOT_SUPPORTED = (59, 115)
 
 
 class MongoPipeline:
-    """A database as a `Pipeline`. `guard` is as in `MongoTable`."""
+    """A database as a `Pipeline`. `guard` is as in `open_table`."""
 
     def __init__(self, database: Database[Bson], guard: Callable[[], None]) -> None:
         self._database, self._guard = database, guard
