@@ -7,6 +7,7 @@ when the nodes have made the set whole.
 
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 
 from meshflow.errors import StoreError
@@ -22,7 +23,7 @@ from meshflow.testing.chaos.faults import ActiveFault, lose
 from meshflow.testing.chaos.history import Applied, Ended, Healed, Proved, Repaired
 from meshflow.testing.chaos.hosts import ChaosFailed, Host
 from meshflow.testing.chaos.schedule import Fault, Round, Victim
-from meshflow.views.nodes import replication_in
+from meshflow.views.replicas import replication_of
 
 _NAMES = ("host1", "host2", "host3")
 
@@ -42,8 +43,8 @@ class ReplicatedExperiment(Experiment):
     _PLAN = (*((name, ("workflow", "dag", "task"), _SLOTS) for name in _NAMES), (SUBMITTER, (), 0))
     _DISK_BYTES = 4 * 1024**3  # MongoDB's journal and its log of operations may take 1.3 GB.
 
-    _replicas: tuple[Replica, ...] = ()
-    """The set when it was last seen whole."""
+    _primary = ""
+    """The name of the host that had the primary when the set was last seen whole."""
 
     def _open_store(self, cleanup: ExitStack) -> Store:
         self._hosts.store.command("store", "replicate")
@@ -109,29 +110,29 @@ class ReplicatedExperiment(Experiment):
             fault.heal()
 
     def _victim(self, round_: Round) -> Host:
-        states = {_ip_of(each.address): each.state for each in self._replicas}
         wants_primary = round_.victim is Victim.PRIMARY
-        hosts = [host for host in self._hosts.nodes if (states[host.ip] is ReplicaState.PRIMARY) == wants_primary]
+        hosts = [host for host in self._hosts.nodes if (host.name == self._primary) == wants_primary]
         return hosts[round_.choice % len(hosts)]
 
     def _await_whole(self) -> bool:
-        """Wait until `status` says that any host may be lost, and each has a current replica at its address."""
+        """Wait until each host has a current replica at its address, and `status` says that any host may be lost."""
         until = time.monotonic() + RECOVERY_S
         while time.monotonic() < until:
             with suppress(NoMesh), closing(self._open_mesh()) as mesh:
-                reports = [each for each in mesh.nodes() if each.status is not None]
-                found = replication_in(reports)
-                if found and found.may_lose_host and len(reports) == len(_NAMES) and self._is_whole(found.replicas):
-                    self._replicas = found.replicas
+                statuses = [each.status for each in mesh.nodes() if each.status is not None]
+                # All must agree, because a host that was frozen first tells what it saw before.
+                primaries = {self._primary_in(status.replicas) for status in statuses}
+                found = replication_of(statuses)
+                is_agreed = len(statuses) == len(_NAMES) and len(primaries) == 1
+                if is_agreed and found and found.may_lose_host and (primary := primaries.pop()):
+                    self._primary = primary
                     return True
             time.sleep(2 * POLL_S)
         return False
 
-    def _is_whole(self, replicas: tuple[Replica, ...]) -> bool:
-        states = sorted(each.state.value for each in replicas if each.has_vote)
-        is_everywhere = sorted(_ip_of(each.address) for each in replicas) == sorted(h.ip for h in self._hosts.nodes)
-        return is_everywhere and states == ["current", "current", "primary"]
-
-
-def _ip_of(address: str) -> str:
-    return address.partition(":")[0]
+    def _primary_in(self, replicas: Sequence[Replica]) -> str:
+        """The name of the host with the primary; empty: these replicas are no whole set."""
+        states = {each.address.partition(":")[0]: each.state for each in replicas if each.has_vote}
+        primaries = [host.name for host in self._hosts.nodes if states.get(host.ip) is ReplicaState.PRIMARY]
+        current = [host for host in self._hosts.nodes if states.get(host.ip) is ReplicaState.CURRENT]
+        return primaries[0] if (len(replicas), len(primaries), len(current)) == (3, 1, 2) else ""
