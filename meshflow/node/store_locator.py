@@ -190,12 +190,13 @@ class StoreLocator:
             self._manager.close()
 
     def _follow(self, members: Sequence[Member]) -> None:
-        noted, latest = read_location(self._state), max(members, key=lambda each: each.store_generation)
+        noted = read_location(self._state)
+        latest = max(members, key=lambda each: each.store_generation, default=None)  # None: the last node has left.
         if noted.generation > self._location.generation:
             self._location = noted
         elif self._is_failing and self._uses_embedded and (moved := self._moved()):
             self._location = moved
-        elif latest.store_generation > self._location.generation:
+        elif latest is not None and latest.store_generation > self._location.generation:
             self._left = own_file(self._state / EMBEDDED_FILE) if self._uses_embedded else self._left
             name = latest.store.removeprefix(SET_PREFIX) if latest.store.startswith(SET_PREFIX) else ""
             self._location = Location(latest.store_generation, name)
