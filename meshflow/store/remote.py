@@ -16,7 +16,7 @@ from typing import Protocol
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
-from meshflow.protocol.requests import Answer, CreateRun, ExtendField, Refused, Request, SetFields
+from meshflow.protocol.requests import Answer, CreateDocument, CreateRun, ExtendField, Refused, Request, SetFields
 from meshflow.store.document import items_to_set, new_section, sections_to_create, values_to_add
 from meshflow.store.values import Refusal
 
@@ -142,6 +142,8 @@ def _refusal(request: Request) -> Refused | None:
                 values_to_add(request)
             case CreateRun(record):
                 new_section(record.arguments, "arguments")
+                sections_to_create(request)
+            case CreateDocument():
                 sections_to_create(request)
     except Refusal as problem:
         return Refused(str(problem))
