@@ -160,7 +160,7 @@ def _hosts(folder: Path, *options: str) -> Iterator[tuple[Client, list[dict[str,
 
 @contextmanager
 def _process(command: Sequence[str], cwd: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with subprocess.Popen(command, cwd=cwd) as process:
+    with subprocess.Popen(command, cwd=cwd, stdout=subprocess.DEVNULL) as process:
         try:
             yield process
         finally:

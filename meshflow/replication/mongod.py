@@ -32,6 +32,8 @@ _PARAMETERS = {
     # Otherwise a replica listens to a silent primary for 13 s, and no write has a majority.
     "oplogFetcherSteadyStateMaxFetcherRestarts": 0,
     "oplogNetworkTimeoutBufferSeconds": 2,
+    # Otherwise a replica applies each write of a batch by itself. A majority does not wait for this.
+    "oplogBatchDelayMillis": 10,
     # Otherwise it lingers for 15 s after SIGTERM.
     "shutdownTimeoutMillisForSignaledShutdown": 500,
     # The time that a backup may take.
