@@ -253,7 +253,8 @@ def sent(mongod: MongodStandIn) -> list[tuple[str, str, object]]:
     mongod.commands.clear()
     for command in commands:
         name, concern = next(iter(command)), command.get("writeConcern") or command.get("readConcern", {}).get("level")
-        found.append((name, command[name], concern))
+        if name != "ping":  # A store waits with it, unless the driver has found the server by then.
+            found.append((name, command[name], concern))
     return found
 
 

@@ -227,10 +227,8 @@ def test_whole_numbers_are_taken_for_floats() -> None:
 
 def test_enums_travel_as_their_values() -> None:
     assert wire.encode(RunEnded(State.FAILED)) == msgpack.packb([66, ["failed", ""]])
-    assert (
-        wire.encode(Member(NodeId("n"), "a", 0, Status.LEFT))[:11]
-        == msgpack.packb([46, ["n", "a", 0, 3] + [0] * 14])[:11]
-    )
+    tag, fields = msgpack.unpackb(wire.encode(Member(NodeId("n"), "a", 0, Status.LEFT)))
+    assert (tag, fields[:4]) == (46, ["n", "a", 0, 3])
 
 
 def test_lone_surrogates_in_text_are_escaped() -> None:
