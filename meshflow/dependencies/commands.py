@@ -96,12 +96,18 @@ class CommandPaths(NamedTuple):
 
 def has_python(referenced: CommandPaths) -> bool:
     """Whether the command starts Python, which may import any module of the run."""
-    return any(_PYTHON.fullmatch(os.path.basename(path)) for path in referenced.code)
+    return any(map(_is_python, referenced.code))
 
 
+@lru_cache(maxsize=256)
+def _is_python(path: str) -> bool:
+    return bool(_PYTHON.fullmatch(os.path.basename(path)))
+
+
+@lru_cache(maxsize=256)
 def is_interpreter(path: str) -> bool:
     """Whether this program is a shell or Python, which differ between hosts without any effect."""
-    return os.path.basename(path) in _SHELLS or bool(_PYTHON.fullmatch(os.path.basename(path)))
+    return os.path.basename(path) in _SHELLS or _is_python(path)
 
 
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> CommandPaths:
@@ -129,8 +135,9 @@ def _shape(arguments: Sequence[str], folder: str, environment: Mapping[str, str]
 
     def without_data(found: re.Match[str]) -> str:
         path = f"{folder}/{found[1]}"
-        is_code = _has_script_name(path) or os.access(path, os.X_OK)
-        return found[0] if ".." in found[1] or is_code or _absolute_words(path) else ""
+        if ".." in found[1] or _has_script_name(path):
+            return found[0]
+        return found[0] if os.access(path, os.F_OK) and (os.access(path, os.X_OK) or _absolute_words(path)) else ""
 
     return arguments[0], _VALUE.sub(without_data, arguments[2]), *environment.items(), int(time.monotonic())
 
@@ -169,8 +176,24 @@ def _imported_names(text: str) -> list[str]:
 
 def _absolute_words(path: str) -> list[str]:
     """The absolute paths in a file that may be a list of files."""
-    text = _read_text(path) if path.endswith(_LISTS) else ""
+    text = _read_list(path) if path.endswith(_LISTS) else ""
     return [word for word in _WORD.findall(text) if word[0] == "/"] if "/" in text and _ABSOLUTE.search(text) else []
+
+
+def _read_list(path: str) -> str:
+    """The content of a small text file with a slash in it; empty for all others. Most are read only once."""
+    try:
+        found = states.status(path)
+        if not stat.S_ISREG(found.st_mode) or found.st_size > _MAX_SCRIPT_BYTES:
+            return ""
+        file = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            data = os.read(file, _MAX_SCRIPT_BYTES)
+        finally:
+            os.close(file)
+    except OSError:
+        return ""
+    return os.fsdecode(data) if b"/" in data and b"\0" not in data else ""
 
 
 def _read_text(path: str) -> str:

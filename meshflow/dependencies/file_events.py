@@ -208,7 +208,7 @@ def record_path(recording: Recording, path: object) -> None:
 
 def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     """The task runs this command in a folder."""
-    absolute = os.path.abspath(folder)
+    absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
     referenced = commands.parse_command(words, absolute, environment)
     if recording.add_command(referenced, absolute) and not os.path.isabs(folder):
         _absolute(recording, ".")

@@ -23,6 +23,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
+from itertools import filterfalse
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType
 from typing import Any
@@ -268,10 +269,9 @@ class Observer:
 
     def _record(self, recording: Recording, events: Sequence[Dependency]) -> bytes:
         tracker, code = self._tracker(), CodeVersion.active()
-        own = [each for each in events if not modules.is_import(each)]
-        return encode_record(
-            recording.dependencies([*tracker.inherited(events, code), *own], code, self._compiled.are_loaded)
-        )
+        if Kind.MODULE in [each.kind for each in events]:
+            events = [*tracker.inherited(events, code), *filterfalse(modules.is_import, events)]
+        return encode_record(recording.dependencies(events, code, self._compiled.are_loaded))
 
     def _record_path_constants(self, recording: Recording, _: object) -> None:
         if self._code.paths is None:

@@ -50,17 +50,22 @@ def _excluded_folders() -> tuple[str, ...]:
 
 def dependency_name(path: str) -> str:
     """The name of an absolute path in a record; empty if it does not count."""
-    active, inner = importer.active, f"{path}/"
-    if _is_scratch(inner):
+    if _is_scratch(f"{path}/"):
         return ""
+    active = importer.active
     if active is not None and active.origin.snapshot and path.startswith(f"{active.folder}/"):
         return path[len(active.folder) + 1 :]
-    if is_installed(inner):
+    return _outside_name(path, () if active is None else active.origin.roots)
+
+
+@lru_cache(maxsize=1024)
+def _outside_name(path: str, roots: tuple[str, ...]) -> str:
+    """The same for a path outside of the snapshot, which was taken from these roots."""
+    if is_installed(inner := f"{path}/"):
         return ""
     if not inner.startswith(_excluded_folders()):
         return path
     excluded = [each for each in _excluded_folders() if inner.startswith(each)]
-    roots = () if active is None else active.origin.roots
     is_own = any(inner.startswith(f"{root}/") and root.startswith(tuple(excluded)) for root in roots)
     return path if is_own else ""
 
@@ -97,7 +102,7 @@ class CodeVersion(NamedTuple):
         active = importer.active
         if active is None:
             return cls()
-        roots = tuple(f"{active.folder}/{number}" for number in range(len(active.origin.roots)))
+        roots = tuple([f"{active.folder}/{number}" for number in range(len(active.origin.roots))])
         return cls(roots, {}, active.origin.changes)
 
     @classmethod

@@ -13,7 +13,7 @@ import glob
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from pathlib import PurePath
 
@@ -195,10 +195,11 @@ class Recording:
         return states.file_state(path, states.SMALL_BYTES if is_small else -1)
 
     def dependencies(
-        self, events: Iterable[Dependency], code: CodeVersion, is_compiled: Callable[[], bool]
+        self, events: Sequence[Dependency], code: CodeVersion, is_compiled: Callable[[], bool]
     ) -> tuple[Dependency, ...]:
         """The dependencies for these events. `is_compiled` tells whether compiled code may have used files."""
-        events = [*events, *self._program_dependencies(), *self._program_outputs()]
+        if self._initial_states or self._folders or self._outputs:
+            events = [*events, *self._program_dependencies(), *self._program_outputs()]
         logs = {each.name for each in events if each.kind is Kind.APPENDED}
         found: dict[object, Dependency] = {}
         referenced: dict[str, None] = {}
@@ -215,7 +216,7 @@ class Recording:
             is_known = name in logs or (Kind.READ, name, "") in found or (Kind.WROTE, name, "") in found
             if not is_known and (used := self._reference_dependency(name, code)):
                 found.setdefault((used.kind, name, ""), used)
-        return _limit_size([*self._with_effects([*found.values()], code)], code)
+        return _limit_size(self._with_effects([*found.values()], code), code)
 
     def _start_write_count(self) -> None:
         if self._written_before is None:
@@ -280,20 +281,25 @@ class Recording:
         is_unstable = self._is_recent(found) and found.st_ctime_ns > self.started_ns
         return Dependency(Kind.READ, name, _UNSTABLE if is_unstable else self._state(path))
 
-    def _with_effects(self, found: Sequence[Dependency], code: CodeVersion) -> Iterator[Dependency]:
-        written = {each.name for each in found if each.kind is Kind.WROTE}
-        first = {each.name: each for each in reversed(self.events) if each.kind in (Kind.READ, Kind.WROTE)}
+    def _with_effects(self, found: list[Dependency], code: CodeVersion) -> list[Dependency]:
+        wrote = Kind.WROTE
+        written = {each.name for each in found if each.kind is wrote}
+        if not written and not self._recent:
+            return found
+        first = {each.name: each for each in reversed(self.events) if each.kind in (Kind.READ, wrote)}
         scratch = {name for name in self._recent if states.status_of(code.path_of(name)) is None}
+        kept = []
         for each in found:
             if each.name in scratch:
                 continue
-            if each.kind is Kind.WROTE:
+            if each.kind is wrote:
                 if (state := self._state(code.path_of(each.name))) or each.state:
-                    yield each._replace(state=state)
+                    kept.append(each._replace(state=state))
             elif each.kind not in (Kind.READ, Kind.EXISTS) or each.name not in written:
-                yield each
+                kept.append(each)
             elif each.kind is Kind.READ and each.state and first.get(each.name) == each:
-                yield each  # It has read the file before it has replaced it.
+                kept.append(each)  # It has read the file before it has replaced it.
+        return kept
 
 
 def _limit_size(found: list[Dependency], code: CodeVersion) -> tuple[Dependency, ...]:

@@ -119,7 +119,8 @@ class MultiTaskData:
         Raises:
             DataInvalidIndex: there is no dataset at all.
         """
-        return self.get_by_index(self._default_index)
+        index, datasets = self._default_index, self._datasets
+        return datasets[index] if 0 <= index < len(datasets) else self.get_by_index(index)
 
     def add_dataset(
         self, task_name: str, dataset: TaskData | None = None, *, aliases: Sequence[str] | None = None

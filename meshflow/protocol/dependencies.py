@@ -85,6 +85,9 @@ class Kind(StrEnum):
     """Something that cannot be checked. The name is the reason."""
 
 
+_KINDS = {kind.value: kind for kind in Kind}
+
+
 class Dependency(NamedTuple):
     """One thing that an attempt has used or changed."""
 
@@ -112,8 +115,8 @@ def decode(data: bytes) -> Record:
     """The record that `encode` was given. Other bytes give one that never holds."""
     try:
         host, rows = loads(data if data[:1] == b"[" else zlib.decompress(data)) if data else ("", ())
-        return Record(host, tuple(Dependency(Kind(kind), *rest) for kind, *rest in rows))
-    except (ValueError, TypeError, zlib.error):
+        return Record(host, tuple([Dependency(_KINDS[kind], *rest) for kind, *rest in rows]))
+    except (ValueError, TypeError, KeyError, zlib.error):
         return Record("", (Dependency(Kind.UNKNOWN, "it is not known what it has used"),))
 
 

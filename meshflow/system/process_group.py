@@ -86,6 +86,13 @@ class SimpleCommand(str):
     words: Sequence[str]
     """The program and its arguments."""
 
+    @classmethod
+    def of(cls, text: str, words: Sequence[str]) -> Self:
+        """The command with this text, which starts these words."""
+        command = cls(text)
+        command.words = words
+        return command
+
 
 def shell_text(command: str | Sequence[str]) -> str:
     """The command for `/bin/sh`."""
@@ -378,9 +385,10 @@ def _write_script(script: int, command: str) -> None:
 
 def _exit_fileno(process: "subprocess.Popen[bytes]") -> int:
     """A descriptor that becomes readable when the process has exited."""
-    with contextlib.suppress(OSError):  # Not every system, kernel and sandbox has it.
+    try:
         return linux.pidfd_open(process.pid)
-    reader, writer = os.pipe()
+    except OSError:  # Not every system, kernel and sandbox has it.
+        reader, writer = os.pipe()
     threading.Thread(target=_close_after, args=(process, writer), daemon=True).start()
     return reader
 

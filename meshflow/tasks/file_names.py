@@ -178,7 +178,7 @@ class FileNames:
     @property
     def has_star(self) -> bool:
         """Whether one of them has."""
-        return any(each.has_star for each in self._names)
+        return any(each.has_star for each in self._names if "*" in each.text)
 
     def __bool__(self) -> bool:
         return bool(self._names)

@@ -83,8 +83,8 @@ class ShellTask(CommandStep):
     def _vars(self) -> dict[str, object]:
         """The variables of the executor, and the paths of the node's programs. The programs are searched for where the
         command runs, because nodes differ."""
-        home = _variables_of_node(["JAVA_HOME"]).get("JAVA_HOME")
-        java = os.path.join(home, "bin", "java") if home else "java"
+        home = os.environ._data.get(b"JAVA_HOME")  # type: ignore[attr-defined]  # Unobserved.
+        java = os.path.join(os.fsdecode(home), "bin", "java") if home else "java"
         return {"python": sys.executable, "java": java, **super()._vars}
 
     @property

@@ -8,9 +8,10 @@ Quotes are parsed as in the shell, including `$(...)`, backquotes and arithmetic
 refused, because they cannot be quoted correctly there.
 """
 
+import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -64,10 +65,21 @@ class ShellTemplate:
 
     def render(self, values: Mapping[str, Any]) -> str:
         """The text for the shell. A list becomes several arguments; within quotes, it becomes one text with blanks."""
+        if {*map(type, values.values())} <= {str, int}:
+            quoted = {name: shlex.quote(str(value)) for name, value in values.items()}
+            text, words = _formats(self.text)
+            if words is None:
+                return text.format_map(quoted)
+            return SimpleCommand.of(text.format_map(quoted), tuple([word.format_map(values) for word in words]))
+        text, template = self._shell_text(values), _as_arguments(self.text)
+        is_simple = template is not None and not template.joins_list(values)
+        return SimpleCommand.of(text, template.render(values)) if template and is_simple else text
+
+    def _shell_text(self, values: Mapping[str, Any], quote: Callable[[str], str] = shlex.quote) -> str:
         assignments: list[str] = []
 
         def expansion(text: str) -> str:
-            assignments.append(f"_meshflow_{len(assignments)}={shlex.quote(text)}; ")
+            assignments.append(f"_meshflow_{len(assignments)}={quote(text)}; ")
             return f"${{_meshflow_{len(assignments) - 1}}}"
 
         def expand_placeholder(place: Place) -> str:
@@ -86,12 +98,7 @@ class ShellTemplate:
                     return expansion(_join(value))
 
         command = "".join(expand_placeholder(part) if isinstance(part, Place) else part for part in self._parts)
-        text = "".join(assignments) + command
-        if (template := _as_arguments(self.text)) is None or template.joins_list(values):
-            return text
-        simple = SimpleCommand(text)
-        simple.words = template.render(values)
-        return simple
+        return "".join(assignments) + command
 
 
 class ArgumentsTemplate:
@@ -131,6 +138,21 @@ def _as_arguments(text: str) -> ArgumentsTemplate | None:
     """The same command without a shell; None: it needs one."""
     found = _SIMPLE.fullmatch(text)
     return ArgumentsTemplate(text.split()) if found and not _BUILTINS.fullmatch(found[1]) else None
+
+
+@lru_cache(maxsize=256)
+def _formats(text: str) -> tuple[str, list[str] | None]:
+    """The text for the shell, and its words if it needs none, for `format`. Each instance of a map needs them."""
+    template, arguments = ShellTemplate(text), _as_arguments(text)
+    mark = os.urandom(8).hex()
+
+    def as_format(marked: str) -> str:
+        pieces = marked.replace("{", "{{").replace("}", "}}").split(mark)
+        return "".join(f"{{{piece}}}" if at % 2 else piece for at, piece in enumerate(pieces))
+
+    marks = {name: f"{mark}{name}{mark}" for name in template.names}
+    words = None if arguments is None else [*map(as_format, arguments.render(marks))]
+    return as_format(template._shell_text(marks, str)), words
 
 
 def _join(value: object) -> str:

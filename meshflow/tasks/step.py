@@ -366,10 +366,11 @@ class Step(CallableStep):
         if bound is not None and bound.files is not None and not self._has_callbacks:
             return bound.files
         may_be_empty = bound is not None and bound.rows.merges_nothing
-        variables = Variables(self._vars, data, store)
+        fixed = self._vars
+        variables = Variables(fixed, data, store)
         search = self._search(data) if self._inputs.has_star else None
         inputs, input_paths = render_files(self.name, self._inputs, variables, search, may_be_empty=may_be_empty)
-        variables = Variables({**input_paths, **self._vars}, data, store)
+        variables = Variables({**input_paths, **fixed}, data, store)
         outputs, output_paths = render_files(self.name, self._outputs, variables)
         log = None if self._log is None else render_log(self.name, self._log.name, variables)
         files = StepFiles(inputs, outputs, input_paths, output_paths, log)
@@ -426,7 +427,10 @@ class Step(CallableStep):
     def _staging(self, data: MultiTaskData) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
-        return Staging(self.name, self._volume, data, copy_inputs=self._copy_inputs, leftovers=self._leftovers(data))
+        leftovers, storage = self._leftovers(data), None if self._bound is None else self._bound.storage
+        return Staging(
+            self.name, self._volume, data, copy_inputs=self._copy_inputs, leftovers=leftovers, storage=storage
+        )
 
     @contextmanager
     def _staged(

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
@@ -28,6 +28,9 @@ from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_row
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
+
+if TYPE_CHECKING:
+    from meshflow.volumes.storage import Storage
 
 _log = logging.getLogger(__name__)
 
@@ -94,6 +97,8 @@ class BoundCall:
     """What the step itself has given for its `result_names`, if it has `cache`."""
     outputs: Entries = field(default_factory=dict)
     search: FileSearch | None = None
+    storage: "Storage | None" = None
+    """Its volume, if this is a folder that was opened for its receipt."""
 
 
 class CallableStep(Mappable):

@@ -85,6 +85,8 @@ class StepReceipt:
         files = step.files(data, store)
         staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data))
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
+        if step._bound is not None and access is Access.FULL and self.storage.folder is not None:
+            step._bound.storage = self.storage
         self._log = files.log
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
@@ -235,7 +237,7 @@ class StepReceipt:
         return f"{made[0][1]} is older than its input {used[-1][1]}" if is_older else ""
 
     def _read(self, name: str) -> Receipt | None:
-        return decode(self.storage.read_note(f"receipts/{name}"))
+        return decode(note) if (note := self.storage.read_note(f"receipts/{name}")) else None
 
     def _is_latest(self, receipt: Receipt) -> bool:
         return self.latest is not None and not self.latest.difference(receipt)

@@ -4,7 +4,6 @@ Rows are joined into one. A list is merged: each name that all its rows have sta
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import filterfalse
 from typing import Any
@@ -67,6 +66,8 @@ class Rows:
 
 def is_rows(value: object) -> bool:
     """Whether it is a row or a list of rows. None stands for a row that a task has not made."""
+    if type(value) is dict:
+        return True
     listed = value if isinstance(value, list | tuple) else [value]
     return all(each is None or isinstance(each, Mapping) for each in listed)
 
@@ -102,6 +103,7 @@ def _column(rows: Sequence[Mapping[str, Any]], name: str) -> list[Any]:
 
 
 def _are_equal(first: Any, second: Any) -> bool:
-    with suppress(Exception):  # Arrays have no single answer.
+    try:
         return first is second or bool(first == second)
-    return False
+    except Exception:  # Arrays have no single answer.
+        return False

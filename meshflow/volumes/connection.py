@@ -6,11 +6,12 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
 from pathlib import Path
+from stat import S_ISREG
 from tempfile import gettempdir
 from typing import Any
 
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.states import status
+from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
@@ -142,7 +143,11 @@ class Connection:
 
     def mode(self, key: str) -> int | None:
         """The permissions of a file; None: the volume has none. Raises as `fetch`."""
-        return self._info(self._path(key), key)["mode"] & MODE if self._is_local else None
+        if not self._is_local:
+            return None
+        found = status_of(path := self._path(key))
+        mode: int = found.st_mode if found and S_ISREG(found.st_mode) else self._info(path, key)["mode"]
+        return mode & MODE
 
     def read_note(self, name: str) -> bytes:
         """The content of a small file below `.meshflow/`; empty if it cannot be read."""
@@ -187,6 +192,8 @@ class Connection:
         on another disk, where nobody looks."""
         if not self._top or not (self._is_local or "sftp" in self._fs.protocol):
             return
+        if self._is_local and self._fs.exists(f"{self._top}/"):
+            return
         with self._translate_errors("opened"):
             exists = self._fs.isdir(self._top)
         if not exists:
@@ -220,8 +227,9 @@ class Connection:
         return found
 
     def _file_info(self, key: str) -> dict[str, Any]:
-        self._fs.invalidate_cache()
-        found: dict[str, Any] = self._fs.info(self._path(key))
+        if not self._is_local:
+            self._fs.invalidate_cache()
+        found: dict[str, Any] = self._fs.info(f"{self._top}/{key}")
         if found["type"] == "directory":
             raise VolumeFailed(
                 f"file {key!r} cannot be written: volume {self._volume.name!r} has a directory of that name"
@@ -229,6 +237,8 @@ class Connection:
         return found
 
     def _make_folder(self, path: str) -> None:
+        if self._is_local and self._fs.exists(path[: path.rfind("/") + 1]):
+            return
         # Buckets have no folders, and creating one would create the bucket.
         if not hasattr(self._fs, "async_impl") or not self._fs.async_impl:
             folder = path.rpartition("/")[0]

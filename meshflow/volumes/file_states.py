@@ -4,7 +4,7 @@ import hashlib
 import os
 import time
 from collections.abc import Mapping
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Any
 
 from meshflow.volumes import checksums, file_cache
@@ -100,21 +100,22 @@ class FileStates(Connection):
         """Read the file with these properties. None: it has changed meanwhile."""
         if self._access is Access.STAMPS:
             raise FileChanged(f"file {key!r} would have to be read")
-        is_shared = found["size"] >= checksums.LARGE_BYTES and self._is_local and self._access is Access.FULL
-        lock = self._path(f"{RESERVED}/{_note_name(key)}.lock") if is_shared else ""
-        if is_shared:
-            time.sleep(unsettled_s(found))  # Shorter than a second reading.
-            with suppress(OSError):
-                self._make_folder(lock)
-        with checksums.reading_alone(lock, found["size"]) if is_shared else nullcontext():
-            if is_shared and (known := self._known(key, found)):
-                return known
-            stamp = "" if unsettled_s(found) else stamp_of(found)
-            with self._fs.open(self._path(key), "rb") as file:
-                state = FileState(*digest(file), stamp)
-            if stamp_of(self._file_info(key)) != stamp_of(found):
-                return None
-            self._remember(key, state)
+        if found["size"] < checksums.LARGE_BYTES or not self._is_local or self._access is not Access.FULL:
+            return self._read_content(key, found)
+        time.sleep(unsettled_s(found))  # Shorter than a second reading.
+        lock = self._path(f"{RESERVED}/{_note_name(key)}.lock")
+        with suppress(OSError):
+            self._make_folder(lock)
+        with checksums.reading_alone(lock, found["size"]):
+            return self._known(key, found) or self._read_content(key, found)
+
+    def _read_content(self, key: str, found: Mapping[str, Any]) -> FileState | None:
+        stamp, is_settled = stamp_of(found), not unsettled_s(found)
+        with self._fs.open(self._path(key), "rb") as file:
+            state = FileState(*digest(file), stamp if is_settled else "")
+        if stamp_of(self._file_info(key)) != stamp:
+            return None
+        self._remember(key, state)
         return state
 
     def _remember(self, key: str, state: FileState) -> None:

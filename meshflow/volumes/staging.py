@@ -16,10 +16,11 @@ from contextlib import contextmanager
 from functools import lru_cache, partial
 from itertools import chain
 from pathlib import Path
-from stat import S_IXUSR
+from stat import S_ISLNK, S_ISREG, S_IXUSR
 from typing import NamedTuple, Protocol
 
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
@@ -80,21 +81,22 @@ class Staging:
         copy_inputs: bool = True,
         access: Access = Access.FULL,
         leftovers: Leftovers | None = None,
+        storage: Storage | None = None,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
         `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `leftovers` tells the
-        files on the volume that input folders do not include."""
+        files on the volume that input folders do not include. `storage` is `volume`, if it is open already."""
         self._leftovers = leftovers
         self._copy_inputs = copy_inputs
         self._access = access
-        self._declared_outputs: Collection[str] = ()
+        self._declared_outputs: set[str] = set()
         self._links: list[tuple[Storage, str, str, FileState]] = []
         """For each input that is a link: the volume, its name, the key to which it leads, and the state of that."""
         self._task = task
         self._volume = volume
         self._data = data
         self._earlier_outputs = OutputFiles(data)
-        self._storages: list[tuple[Volume, Storage]] = []
+        self._storages: list[tuple[Volume, Storage]] = [] if volume is None or storage is None else [(volume, storage)]
         self._cacheable: list[tuple[str, str, _Stamp]] = []
         """Files that may stay on this node after the step, with their checksums and stamps."""
         self._inputs: dict[str, _Stamp] = {}
@@ -121,9 +123,11 @@ class Staging:
             VolumeFailed: a volume cannot be reached.
         """
         with observer.only_added():
-            if outputs:  # An error now is better than one after hours of work.
-                self._own_storage("its outputs").check_writable()
-            area = self._own_storage("its outputs").work_area() if outputs else None
+            area = None
+            if outputs:
+                storage = self._own_storage("its outputs")
+                storage.check_writable()  # An error now is better than one after hours of work.
+                area = storage.work_area()
             trees = frozenset([tree for each in (*inputs, *outputs) for tree in trees_of(str(each))])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
             folder = Path(top := self._working_folder.path)
@@ -147,7 +151,8 @@ class Staging:
             self._stage_input(each, declared, folder)
         if self._masters:
             self._stage_sources(folder)
-        self._hint_at_links()
+        if self._copy_inputs:
+            self._hint_at_links()
         for key in outputs:
             self._make_folders(key)
 
@@ -165,7 +170,7 @@ class Staging:
 
     def _hint_at_links(self) -> None:
         copied_bytes, step = sum(each.copied_bytes for _, each in self._storages), self._task.partition("[")[0]
-        if self._copy_inputs and copied_bytes > _MANY_BYTES and step not in _hinted_tasks:
+        if copied_bytes > _MANY_BYTES and step not in _hinted_tasks:
             _hinted_tasks.add(step)
             _log.warning(
                 "task %r has copied %.1f GB of inputs; if it does not change them, copy_inputs=False gives it links",
@@ -218,8 +223,8 @@ class Staging:
         for key, ref in found.items():
             if wanted != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
-        others = [*self._external_files(wanted, found, is_complete=is_complete)]
-        if is_tree(wanted) and others:
+        others = self._external_files(wanted, found, is_complete=is_complete)
+        if others and is_tree(wanted):
             _warn_of_links(f"the input {name!r}", others[0][0].folder, others[0][0].ignored_links)
         if found and others:
             is_log = self._leftovers.is_current_log if self._leftovers else lambda _: False
@@ -298,7 +303,7 @@ class Staging:
             self._masters.append(_Master(master.storage, path, ""))
 
     def _is_output(self, key: str) -> bool:
-        return any(each in self._declared_outputs for each in covering(key))
+        return not self._declared_outputs.isdisjoint(covering(key))
 
     def _place_source(self, storage: Storage, original: str, folder: str, key: str) -> None:
         path = self._input_path(folder, key)
@@ -308,23 +313,22 @@ class Staging:
             storage.copied_bytes += os.path.getsize(path)
         self._inputs[path] = _stamp(path)
 
-    def _external_files(
-        self, wanted: str, found: Collection[str], *, is_complete: bool
-    ) -> Iterator[tuple[Storage, str]]:
+    def _external_files(self, wanted: str, found: Collection[str], *, is_complete: bool) -> list[tuple[Storage, str]]:
         """The files that an input includes in addition to the files of earlier steps."""
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
-            return
+            return []
         storage = self._own_storage(f"the input {wanted!r}")
-        keys = storage.keys_below(wanted) if is_tree(wanted) else [wanted]
-        if is_tree(wanted):
-            storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
+        if not is_tree(wanted):
+            return [(storage, wanted)]
+        keys = storage.keys_below(wanted)
+        storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
         but = "" if keys else spelling_hint(wanted)
-        if is_tree(wanted) and keys and self._leftovers is not None:
+        if keys and self._leftovers is not None:
             keys = self._leftovers.without_leftovers(wanted, [key for key in keys if key not in found])
             but = ", except outputs that are not of this run"
         if not keys and not found:
             raise MissingFile(f"task {self._task!r} was not started: there is no file below its input {wanted!r}{but}")
-        yield from ((storage, key) for key in keys if key not in found)
+        return [(storage, key) for key in keys if key not in found]
 
     def checksums(self, inputs: Sequence[str | FileRef]) -> dict[str, tuple[str | None, int | None]]:
         """The checksums of all inputs, and the modes of those that steps have made, by their keys. The files are not
@@ -396,7 +400,7 @@ class Staging:
         """The files of an output, by their keys."""
         if key == ALL:
             return self._new_files(folder)
-        if not is_tree(key) and os.path.isfile(f"{folder}/{key}"):
+        if not is_tree(key) and (found := status_of(f"{folder}/{key}")) and S_ISREG(found.st_mode):
             return [key]
         path, hint = Path(folder, key), spelling_hint(key, is_written=True)
         if not is_tree(key):
@@ -524,12 +528,18 @@ def _warn_of_links(subject: str, top: str | None, links: Sequence[str]) -> None:
 
 def _lies_in(folder: str, key: str) -> bool:
     """Whether no link leads to this file, which might be one of the measured data."""
-    return not any(os.path.islink(f"{folder}/{each.removesuffix('/')}") for each in covering(key))
+    for each in covering(key):
+        try:
+            if S_ISLNK(status(f"{folder}/{each.removesuffix('/')}", follow_symlinks=False).st_mode):
+                return False
+        except OSError:
+            return False
+    return True
 
 
 def _stamp(path: str) -> _Stamp:
     try:
-        found = os.lstat(path)
+        found = status(path, follow_symlinks=False)
     except OSError:
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino

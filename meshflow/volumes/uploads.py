@@ -133,8 +133,14 @@ class Uploads(FileStates):
         self.publish(draft)
         return True
 
+    def _may_exist(self, path: str) -> bool:
+        """False for most outputs on a folder, which tells this much faster than by an error."""
+        return not self._is_local or self._fs.exists(path)
+
     def _has_file(self, ref: FileRef) -> bool:
         """Whether the file under its key has the same content and permissions."""
+        if not self._may_exist(self._path(ref.key)):
+            return False
         try:
             found = self._file_info(ref.key)
         except FileNotFoundError:
@@ -162,9 +168,10 @@ class Uploads(FileStates):
 
     def _put_in_place(self, draft: Draft) -> None:
         ref, path = draft.ref, self._path(draft.ref.key)
-        self._make_folder(path)
-        if (sha256 := self.checksum(ref.key)) is not None:
+        if self._may_exist(path) and (sha256 := self.checksum(ref.key)) is not None:
             self._archive(path, sha256)
+        else:
+            self._make_folder(path)
         mark = self._mark(draft.path)
         try:
             self._fs.mv(draft.path, path)

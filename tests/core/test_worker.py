@@ -17,6 +17,7 @@ from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Demand, Holding, Output, Reports, Returned, Signal, SignalAnswer, Work
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
+from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, RUN, attempt, dag_record, finished
 from tests.core.working import CODE, Working, asked, begun, busy, job, receivers, reports, sent
 
@@ -136,6 +137,16 @@ def test_short_tasks_are_prefetched_beyond_slots() -> None:
     working.worker.finished(finished(attempt(0)), 0.001)
     working.worker.flush(0.001)
     assert working.offer(now=0.001) == [Demand(22, 0)]
+
+
+@pytest.mark.parametrize(("took_s", "ahead"), [(0.006, 83), (0.03, 16), (0.05, 0)])
+def test_short_steps_with_files_are_prefetched_further(took_s: float, ahead: int) -> None:
+    working = Working(slots=1)
+    working.run(0)
+    end = replace(finished(attempt(0)), started_at=0.0, ended_at=took_s, files={"a.txt": 1})
+    working.worker.finished(end, took_s)
+    working.worker.flush(took_s)
+    assert working.offer(now=took_s) == [Demand(1 + ahead, 0)]
 
 
 def test_credit_is_piggybacked_on_reports() -> None:

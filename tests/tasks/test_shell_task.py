@@ -3,6 +3,7 @@
 import os
 import sys
 import threading
+from collections import UserString
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.system.output_stream import MAX_RECORDED_BYTES
 from meshflow.tasks import ShellTask
+from meshflow.tasks.shell_template import ShellTemplate
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName
 from tests.tasks.task_fakes import FakeDocument, FakeRun, Watched
@@ -247,6 +249,15 @@ def test_python_and_java_placeholders_default_to_node_and_executor_can_override(
     data["python"] = "of the run"
     assert said(run, "echo $python $java") == f"{sys.executable} /opt/java/bin/java"
     assert said(run, "echo $python", executor=Subprocess("lab", {"python": "python9"})) == "python9"
+
+
+@pytest.mark.parametrize("value", [7, "", "a b", "{0}{value}", "it's $HOME"])
+@pytest.mark.parametrize(
+    "text", ["cat -n$value ${value}x", "true", "awk '{print $$1, $value}' \"$value\" | { echo $${x:-$value}; }"]
+)
+def test_texts_and_numbers_give_the_same_command_as_other_values(text: str, value: object) -> None:
+    plain, other = (ShellTemplate(text).render({"value": each}) for each in (value, UserString(value)))
+    assert (plain, getattr(plain, "words", None)) == (other, getattr(other, "words", None))
 
 
 def test_command_runs_in_given_cwd(run: Run, tmp_path: Path) -> None:

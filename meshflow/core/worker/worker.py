@@ -61,7 +61,7 @@ _MAX_ENDED = 4096
 """The maximum number of attempts that are remembered. These are the attempts of some seconds at the highest rate that a
 node reaches."""
 
-_FILES_SHARE = 0.1
+_FILES_SHARE = 0.04
 """A short step with files counts with this share of its duration. Even these take milliseconds, and a process must
 hold several, so that its node need not wake up for each."""
 
@@ -244,7 +244,7 @@ class Worker:
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
         own_s = report.ended_at - report.started_at
-        is_short_step = report.files and own_s < self.settings.horizon_s  # Behind longer ones, jobs would become stale.
+        is_short_step = report.files and own_s < self.settings.stale_s  # Behind longer ones, jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
             return
         if held.is_cancelled and report.state is State.FAILED:
