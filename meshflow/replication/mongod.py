@@ -34,6 +34,8 @@ _PARAMETERS = {
     "oplogNetworkTimeoutBufferSeconds": 2,
     # Otherwise a replica applies each write of a batch by itself. A majority does not wait for this.
     "oplogBatchDelayMillis": 10,
+    # Otherwise a primary with less than 500 MB free refuses the empty indexes of a new store, and stays primary.
+    "indexBuildMinAvailableDiskSpaceMB": 0,
     # Otherwise it lingers for 15 s after SIGTERM.
     "shutdownTimeoutMillisForSignaledShutdown": 500,
     # The time that a backup may take.

@@ -13,6 +13,7 @@ Invariants:
 2. After a snapshot was activated, all of it can be imported, and nothing of the previous one.
 """
 
+import errno
 import linecache
 import os
 import posix
@@ -189,6 +190,8 @@ class SnapshotProvider(NamedTuple):
     """Returns the folder for snapshots on this host."""
     unobserved: Callable[[], AbstractContextManager[object]] = nullcontext
     """Within this block, nothing counts as a dependency of the task."""
+    spare_folder: Callable[[], Path] | None = None
+    """Returns the folder that is used while the disk of the first one is full."""
 
 
 provider: SnapshotProvider | None = None
@@ -269,7 +272,15 @@ def _missing_module_hint(name: str, origin: Origin) -> str:
 
 def _unpack(snapshot: str, provider: SnapshotProvider) -> Path:
     """The folder with the files of a snapshot."""
-    base = provider.folder()
+    try:
+        return _unpack_in(provider.folder(), snapshot, provider)
+    except OSError as problem:
+        if provider.spare_folder is None or problem.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        return _unpack_in(provider.spare_folder(), snapshot, provider)
+
+
+def _unpack_in(base: Path, snapshot: str, provider: SnapshotProvider) -> Path:
     if not snapshot:
         return base
     folder = base / snapshot

@@ -45,6 +45,21 @@ def test_modules_import_from_snapshot_until_it_is_left(origin: Origin) -> None:
     assert (sys.path, "beside_flow" in sys.modules) == (path, False)
 
 
+def test_a_full_disk_does_not_keep_a_task_from_its_code(
+    origin: Origin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write(path: Path, data: bytes) -> int:
+        return write_bytes(Path("/dev/full") if tmp_path / "code" in path.parents else path, data)
+
+    write_bytes = Path.write_bytes
+    monkeypatch.setattr(Path, "write_bytes", write)
+    (spare := tmp_path / "spare").mkdir()
+    monkeypatch.setattr(importer, "provider", importer.provider._replace(spare_folder=lambda: spare))
+    activate(origin)
+    assert __import__("beside_flow").value == 1
+    assert not [*(tmp_path / "code").iterdir()]
+
+
 def test_pickles_referring_to_main_resolve_to_script(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

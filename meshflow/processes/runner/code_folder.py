@@ -26,14 +26,24 @@ def path() -> Path:
     with suppress(OSError):  # It was removed.
         if _checked is not None and _identity(_checked[0]) == _checked[1]:
             return _checked[0]
-    mesh = os.environ.get("MESHFLOW_MESH__NAME", "default")
     try:
-        folder = state_location(mesh, os.environ).ready() / "code"
+        folder = state_location(_mesh(), os.environ).ready() / "code"
+        folder.mkdir(0o700, exist_ok=True)
     except BadFolder:
-        folder = runtime_location(mesh, os.environ).ready() / "code"
-    folder.mkdir(0o700, exist_ok=True)
+        folder = spare_path()
     _checked = folder, _identity(folder)
     return folder
+
+
+def spare_path() -> Path:
+    """The same, if the state folder cannot be used. This one is usually in memory."""
+    folder = runtime_location(_mesh(), os.environ).ready() / "code"
+    folder.mkdir(0o700, exist_ok=True)
+    return folder
+
+
+def _mesh() -> str:
+    return os.environ.get("MESHFLOW_MESH__NAME", "default")
 
 
 def _identity(folder: Path) -> object:

@@ -109,7 +109,9 @@ class NodeLink:
     def tasks(self) -> Iterator[tuple[RunTask, dict[str, MemoryFile]]]:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
-        importer.provider = importer.SnapshotProvider(self._fetch_code, code_folder.path, observer.paused)
+        importer.provider = importer.SnapshotProvider(
+            self._fetch_code, code_folder.path, observer.paused, code_folder.spare_path
+        )
         manager_proxies.runs_tasks = True
         while True:
             if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
