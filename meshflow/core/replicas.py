@@ -3,7 +3,7 @@
 Invariants:
 1. A step changes one member. So the majorities before and after it overlap, and MongoDB accepts it without force.
 2. A replica gets a vote only after it has caught up, and an emptied folder never takes the place of a full one.
-3. A forced change only replaces addresses, unless a person asks for more (`alone`).
+3. A forced change only replaces addresses, unless a person asks for more, or the other one of two is wiped (`alone`).
 """
 
 from collections.abc import Sequence
@@ -116,6 +116,21 @@ def alone(replicas: Sequence[Replica], me: str, address: str) -> list[Replica]:
     """The members if `me` goes on without the others. These get their votes back when they have caught up."""
     others = [replace(each, has_vote=False) for each in replicas if each.id != me and each.address != address]
     return [*(replace(each, address=address, has_vote=True) for each in replicas if each.id == me), *others]
+
+
+def is_sole_survivor(replicas: Sequence[Replica], offers: Sequence[Candidate], me: str) -> bool:
+    """Whether `me` may go on alone without being asked: it has all writes, and the other host is back without any."""
+    by_id, others = {offer.id: offer for offer in offers}, [each for each in replicas if each.id != me]
+    spares = [offer for offer in offers if all(offer.id != each.id for each in replicas)]
+    is_stuck = not has_majority(replicas) and not any(offer.admitted for offer in offers)
+    return is_stuck and has_all_writes(me, replicas) and all(_is_wiped(each, by_id, spares) for each in others)
+
+
+def usurper(before: Sequence[Replica], after: Sequence[Replica]) -> Replica | None:
+    """The replica that has taken all votes from a set that was working without it."""
+    voters = [each for each in after if each.has_vote]
+    was_away = len(voters) == 1 and any(each.id == voters[0].id and each.state not in _WHOLE for each in before)
+    return voters[0] if was_away and has_majority(before, without=voters[0].id) else None
 
 
 def has_all_writes(one: str, replicas: Sequence[Replica]) -> bool:

@@ -224,6 +224,11 @@ class ReplicaManager:
         silent = [each.id for each in view.replicas if each.state is ReplicaState.SILENT and view.is_member]
         self._silent_since = {each: self._silent_since.get(each, at) for each in silent}
         timed = [replace(each, silent_s=at - self._silent_since.get(each.id, at)) for each in view.replicas]
+        if leader := rules.usurper(self.replicas, timed):
+            log_problem(
+                f"host {leader.host} has gone on alone with `store lead` while this side had a majority; what this "
+                "side has stored since they were cut apart is undone"
+            )
         self.replicas = tuple(timed)
         return view._replace(replicas=timed)
 
@@ -249,6 +254,10 @@ class ReplicaManager:
         if primary is None:
             if rules.readdressed(view.replicas, offers, me):
                 self._readdress(view, me, offers, now)
+            elif view.is_member and rules.is_sole_survivor(view.replicas, offers, me):
+                own = next(each for each in view.replicas if each.id == me)
+                self._admin.change(view, rules.alone(view.replicas, me, own.address), force=True)
+                _LOG.info("the other host has lost its replica of the store, so this one goes on alone")
         elif primary.id != me:
             return
         elif rules.leaving_voter(view.replicas, offers) == primary:

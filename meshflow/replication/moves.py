@@ -156,7 +156,8 @@ def lead(state: Path, keys: Sequence[MeshKey], *, accepts_loss: bool) -> None:
         if not accepts_loss and not rules.has_all_writes(identity.id, view.replicas):
             raise UsageError(
                 "the other replicas may have writes that this one lacks, and would lose them; start one of their "
-                "hosts, or add --accept-loss if they are gone for good"
+                "hosts, or add --accept-loss if they are gone for good; if they are only cut off and still work, all "
+                "that they do until they meet this one again is lost too"
             )
         admin.change(
             view, rules.alone(view.replicas, own.id, own.address if view.is_member else identity.address), force=True

@@ -129,3 +129,19 @@ def _as_seen(one, hosts):
     if f"{hosts.get(one.id)}:1" != one.address:
         return replace(one, state=SILENT, silent_s=rules.LOST_S)
     return replace(one, state=PRIMARY if one.id == "a" else CURRENT, silent_s=0.0)
+
+
+def test_one_of_two_goes_on_by_itself_only_if_the_other_host_is_back_empty():
+    two, wiped = [replica("a", SILENT), replica("b")], offer("new", host="a")
+    assert rules.is_sole_survivor(two, [wiped, offer("b")], "b")
+    assert not rules.is_sole_survivor(two, offers("bc"), "b")
+    assert not rules.is_sole_survivor(two, [wiped, *offers("ab")], "b")
+    three = [*two, replica("c", SILENT)]
+    assert not rules.is_sole_survivor(three, [wiped, offer("other", host="c"), offer("b")], "b")
+
+
+def test_a_majority_notices_that_a_host_which_was_cut_off_has_taken_its_votes():
+    working, stuck = [*THREE[:2], replica("c", SILENT)], [replica("a"), replica("b", SILENT), replica("c", SILENT)]
+    after = rules.alone(THREE, "c", "c:1")
+    assert rules.usurper(working, after).id == "c"
+    assert rules.usurper(stuck, after) is rules.usurper(after, after) is rules.usurper(working, THREE) is None

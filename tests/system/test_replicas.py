@@ -201,6 +201,11 @@ def test_two_hosts_go_on_after_an_orderly_stop_and_with_one_command_after_a_cras
     counter.await_progress()
     lab.start("a", 5, "b")
     assert lab.await_voters("b", "a", "b") == "b"
+    lab.lose("a")
+    shutil.rmtree(lab.state("a"))
+    lab.start("a", 5, "b")
+    counter.await_progress()  # Nobody has to lead if the other host is back empty.
+    lab.await_voters("b", "a", "b")
     counter.check(lab.hosts["b"])
     lab.hosts["b"].stop("b")
     assert finish(lab.hosts["a"].submit("simple")) is State.COMPLETED
