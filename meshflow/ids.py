@@ -23,6 +23,9 @@ KEYSPACE = RunId("keyspace")
 SCHEDULES = RunId("5c4ed01e0000000000000000")
 """The parent in the records of schedules. There is no such run."""
 
+FLOWS = RunId("flows")
+"""The parent in the records of registered workflows. There is no such run."""
+
 _CALLS = "calls:"
 
 _NODE_BYTES = 8

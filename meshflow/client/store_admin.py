@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 from meshflow.config.config import Config, store_url
 from meshflow.core.replicas import candidates
 from meshflow.errors import StoreUnavailable, UsageError
+from meshflow.ids import FLOWS
 from meshflow.network.folder import find_key, runtime_folder, state_folder
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
-from meshflow.protocol.requests import ListRuns
+from meshflow.protocol.requests import CreateRun, ListRuns
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.store.backup import read_backup, write_backup
@@ -72,13 +73,16 @@ class StoreAdmin:
             BadBackup, StoreRefusal: the file is damaged, or does not fit into this store; nothing was changed.
             StoreUnavailable, StoreError: the store has failed. Whole runs were added, and a repetition adds the rest.
         """
+        registered = []
         for item in read_backup(file):
+            if isinstance(item, CreateRun) and item.record.parent == FLOWS:
+                registered.append(item.record)
             if self.is_replicated or is_mongo(self._url):
                 from meshflow.store.mongo import check_fits
 
                 check_fits(item)
         with closing(self._open()) as store:
-            return import_items(store, read_backup(file))
+            return import_items(store, read_backup(file), registered)
 
     def replicate(self, on_step: Callable[[str], None]) -> int:
         """As `moves.replicate`."""

@@ -26,14 +26,11 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.ids import RunId
+from meshflow.ids import FLOWS, RunId
 from meshflow.pickling import pickler
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns, Refused, RemoveDocument, UpdateRun
 from meshflow.session.runs.session import Session
-
-_FLOWS = RunId("flows")
-"""The parent in the records of versions. There is no such run."""
 
 _ID_BYTES = 12
 _MAX_LISTED = 5
@@ -84,7 +81,7 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
             name=name,
             workflow=name,
             queue="",
-            parent=_FLOWS,
+            parent=FLOWS,
             state=State.COMPLETED,
             created_at=now,
             ended_at=now,
@@ -175,7 +172,7 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
 
 def _records(client: Session, name: str | None) -> list[RunRecord]:
     """The records of all existing and former versions."""
-    found = client.ask(ListRuns(parent=_FLOWS, workflow=name))
+    found = client.ask(ListRuns(parent=FLOWS, workflow=name))
     assert isinstance(found, tuple)
     return list(found)
 

@@ -10,11 +10,13 @@ Invariant: a file appears under its name when it is complete and on the disk.
 import hashlib
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol import wire
+from meshflow.protocol.requests import CreateRun, RegisterNode
 from meshflow.store.export import Item, is_workflow_run
 from meshflow.system.durable_files import replacing
 
@@ -33,14 +35,14 @@ def write_backup(path: Path, items: Iterable[Item]) -> int:
     """Write a backup that only this user can read. Returns its number of workflow runs.
 
     Raises:
-        BadBackup: it cannot be written, or would replace a file that is no backup.
+        BadBackup: it cannot be written, or would replace a file that is no backup of this store.
         and all errors of `items`. An earlier backup with this name is then still there.
     """
     path = Path(os.path.realpath(path))
     try:
         _check_replaceable(path)
         with replacing(path) as file:
-            return _write(file, items)
+            return _write(file, _of_same_store(items, path))
     except OSError as problem:
         raise BadBackup(f"the backup {path} cannot be written: {problem.strerror}") from problem
 
@@ -75,6 +77,31 @@ def _check_replaceable(path: Path) -> None:
             raise BadBackup(f"{path} exists and is no backup of MeshFlow, so it is not replaced; choose another name")
 
 
+def _of_same_store(items: Iterable[Item], path: Path) -> Iterator[Item]:
+    """The items, and then an error if the backup at `path` has runs, but no run or node in common with them. A wiped
+    host or a mistyped URL must not cost the last good backup."""
+    earlier, run_count = set[str](), 0
+    with suppress(BadBackup):  # There is none, or it is of no use.
+        for item in read_backup(path):
+            earlier.update(_ids(item))
+            run_count += is_workflow_run(item)
+    is_related = not run_count
+    for item in items:
+        is_related = is_related or not earlier.isdisjoint(_ids(item))
+        yield item
+    if not is_related:
+        raise BadBackup(
+            f"{path} is a backup of another store, whose runs ({run_count}) this one lacks, so it is not replaced; "
+            "restore it, or choose another name"
+        )
+
+
+def _ids(item: Item) -> tuple[str, ...]:
+    if isinstance(item, RegisterNode):
+        return (item.node,)
+    return (f"{item.record.run} {item.record.created_at}",) if isinstance(item, CreateRun) else ()
+
+
 def _write(file: BinaryIO, items: Iterable[Item]) -> int:
     checksum, run_count = hashlib.sha256(), 0
 
@@ -94,6 +121,8 @@ def _write(file: BinaryIO, items: Iterable[Item]) -> int:
 
 
 def _check(file: BinaryIO, path: Path) -> None:
+    if not file.seekable():
+        raise BadBackup(f"{path} is a pipe, but a backup is read twice; save it as a file first")
     head = file.read(len(_HEAD))
     if not _HEAD.startswith(head):
         if head.startswith(_NAME):

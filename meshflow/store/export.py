@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshflow.errors import StoreRefusal
-from meshflow.ids import RunId, workflow_of
+from meshflow.ids import FLOWS, SCHEDULES, RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import (
@@ -47,6 +47,10 @@ class Imported(Struct, frozen=False):
     """The number of workflow runs that it has added."""
     present_count: int = 0
     """The number of those that the store had already."""
+    schedule_count: int = 0
+    """The number of schedules that it has added."""
+    left_out: tuple[str, ...] = ()
+    """The names of registered workflows that it has not added, because the store has others with these names."""
 
 
 def creations(records: Iterable[RunRecord]) -> list[CreateRun]:
@@ -64,9 +68,10 @@ def digest(items: Iterable[Item]) -> int:
     return sum(int.from_bytes(hashlib.sha256(wire.encode(each, is_sound=True)).digest()) for each in items)
 
 
-def import_items(store: Store, items: Iterable[Item]) -> Imported:
+def import_items(store: Store, items: Iterable[Item], registered: Sequence[RunRecord] = ()) -> Imported:
     """Add what the store lacks. A run that it has only gets missing blobs, because such runs hold the cache and the
-    code of all others.
+    code of all others. `registered` are the versions of workflows among the items. If the store has other code under
+    one of their numbers, no version of this name is added, because an old one could pass for the newest.
 
     Raises:
         StoreRefusal: the store cannot keep one of the items.
@@ -74,8 +79,10 @@ def import_items(store: Store, items: Iterable[Item]) -> Imported:
     """
     while isinstance(swept := _answers(store, [Sweep()])[0], Swept) and not swept.is_done:
         pass  # A sweep would remove the first parts of a run that comes back.
-    present, imported = _runs_of(store), Imported()
-    for batch in _batches(items):
+    present = _contents(store)
+    rivals = {each.name for each in registered if present.get(each.run) not in (None, _content(each))}
+    left_out, imported = {each.run for each in registered if each.name in rivals}, Imported(left_out=(*sorted(rivals),))
+    for batch in _batches(each for each in items if _owner(each) not in left_out):
         blobs = [each for each in batch if isinstance(each, PutBlob)]
         found = _answers(store, [CopyBlob(each.run, each.run, each.key) for each in blobs])
         requests: list[Request] = [each for each, exists in zip(blobs, found, strict=True) if not exists]
@@ -83,16 +90,25 @@ def import_items(store: Store, items: Iterable[Item]) -> Imported:
             is_present = _owner(each) in present
             imported.present_count += is_present and is_workflow_run(each)
             imported.added_count += not is_present and is_workflow_run(each)
+            imported.schedule_count += not is_present and _has_parent(each, SCHEDULES)
             if not is_present and not isinstance(each, PutBlob):
                 requests.append(each)
         _perform(store, requests)
     return imported
 
 
-def _runs_of(store: Store) -> set[RunId]:
+def _contents(store: Store) -> dict[RunId, object]:
     (records,) = _answers(store, [ListRuns()])
     assert isinstance(records, tuple), records
-    return {record.run for record in records}
+    return {record.run: _content(record) for record in records}
+
+
+def _content(record: RunRecord) -> object:
+    return record.arguments.get("content") if record.parent == FLOWS else None
+
+
+def _has_parent(item: Item, parent: RunId) -> bool:
+    return isinstance(item, CreateRun) and item.record.parent == parent
 
 
 def _owner(item: Item) -> RunId | None:

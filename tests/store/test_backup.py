@@ -1,16 +1,18 @@
 """Exports, their files, and the closing of an embedded store that has moved."""
 
+import os
 import secrets
 import sqlite3
 from contextlib import ExitStack, closing
 from datetime import datetime
+from pathlib import Path
 
 import pymongo
 import pytest
 
 from meshflow.errors import StoreRefusal, StoreUnavailable
-from meshflow.ids import KEYSPACE, RunId
-from meshflow.protocol.records import Batch, Claimed, RunEnded, State, Stop
+from meshflow.ids import FLOWS, KEYSPACE, RunId
+from meshflow.protocol.records import Batch, Claimed, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import (
     Append,
     AskStop,
@@ -33,7 +35,7 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.store.backup import BadBackup, read_backup, write_backup
-from meshflow.store.export import digest, import_items
+from meshflow.store.export import creations, digest, import_items
 from meshflow.store.location import Location, note_location, read_location
 from meshflow.store.memory import MemoryStore
 from meshflow.store.mongo import MongoStore, check_fits
@@ -162,6 +164,32 @@ def test_a_backup_that_fails_leaves_the_earlier_one(backup):
     assert backup.read_bytes() == before
     assert not [*backup.parent.glob(".*")]
     assert backup.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_backup_replaces_only_one_of_the_same_store(backup):
+    before = backup.read_bytes()
+    for other_store in ([], [create(LOOSE), RegisterNode("new", "tcp://h:1", 4.0)]):
+        with pytest.raises(BadBackup, match=r"another store, whose runs \(2\) this one lacks"):
+            write_backup(backup, other_store)
+    assert backup.read_bytes() == before
+    assert write_backup(backup, [RegisterNode("n", "", 4.0)]) == 0  # All its runs were removed.
+
+
+def test_a_pipe_is_not_called_damaged(backup):
+    reader, writer = os.pipe()
+    with open(reader, "rb"), open(writer, "wb"), pytest.raises(BadBackup, match="is a pipe"):
+        next(read_backup(Path(f"/dev/fd/{reader}")))
+
+
+def test_a_restored_workflow_never_passes_for_a_later_version_of_another_one(store):
+    def version(name, number, content):
+        return RunRecord(RunId(f"{name * 23}{number}"), name, name, "", FLOWS, arguments={"content": content})
+
+    store.perform([CreateRun(each, {}) for each in (version("a", 1, "new"), version("b", 1, "same"))])
+    old = [version("a", 1, "old"), version("a", 2, "older"), version("b", 1, "same"), version("b", 2, "later")]
+    assert import_items(store, creations(old), old).left_out == ("a",)
+    found = ask(store, ListRuns(parent=FLOWS))
+    assert sorted(each.arguments["content"] for each in found) == ["later", "new", "same"]
 
 
 def test_a_backup_replaces_no_other_file(tmp_path):

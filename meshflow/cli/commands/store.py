@@ -47,6 +47,10 @@ def restore(file: Path, url: str) -> None:
     imported = _admin(url).restore(file.expanduser())
     present = f"; {imported.present_count} more were there already" if imported.present_count else ""
     echo(f"restored {_runs(imported.added_count)}{present}")
+    if imported.schedule_count:
+        hint(f"schedules that are back: {imported.schedule_count}; meshflow schedule list shows them")
+    for name in imported.left_out:
+        hint(f"the registered workflow {name!r} was not restored: this store has other code under its name")
 
 
 @store.command("replicate", cls=Command)
@@ -61,9 +65,8 @@ def replicate() -> None:
     if admin.is_replicated:
         echo("the store is replicated already; meshflow status shows where")
         return
-    run_count = admin.replicate(hint)
+    echo(f"the store is replicated, with {_runs(admin.replicate(hint))}")
     follows = "other hosts with mongod now get replicas" if admin.await_nodes() else "start a node on this host"
-    echo(f"the store is replicated, with {_runs(run_count)}")
     hint(f"{follows}; meshflow status says when a host may be lost")
 
 
@@ -75,10 +78,9 @@ def embed() -> None:
     if not admin.is_replicated:
         echo("the store is not replicated")
         return
-    run_count = admin.embed(hint)
+    echo(f"the store is embedded on this host, with {_runs(admin.embed(hint))}")
     if not admin.await_nodes():
         hint("start a node on this host; runs pause until then")
-    echo(f"the store is embedded on this host, with {_runs(run_count)}")
 
 
 @store.command("lead", cls=Command)
