@@ -94,7 +94,7 @@ def embed(state: Path, location: Location, keys: Sequence[MeshKey], on_step: Cal
         mover = lock.read() or secrets.token_hex(8)
         _write(lock, mover)
         reason = (
-            f"the store is moving to host {host}; if that host is lost meanwhile: meshflow store lead --accept-loss"
+            f"the store is moving to host {host}; if that host is gone for good: meshflow store lead --accept-loss"
         )
         try:
             if not source.set_fence(Fence(mover, reason)):
