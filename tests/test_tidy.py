@@ -31,7 +31,7 @@ LAYERS = (
     *("processes/", "processes/ipc/", "processes/supervisor/", "processes/runner/", "node/", "queue/"),
     *("views/", "session/", "session/connection/", "session/calls/", "session/runs/", "flows/", "client/"),
     *("workers", "workflows", "executor", "joblib_backend", "dask_get", "pytest_plugin"),
-    *("keyspace/", "services/", "web/", "testing/", "cli/", "__main__", "__init__", "examples/"),
+    *("machines/", "keyspace/", "services/", "web/", "testing/", "cli/", "__main__", "__init__", "examples/"),
 )
 """All files and folders of the package. Each may import those before it, also for types, and none after it."""
 
