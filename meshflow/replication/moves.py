@@ -93,9 +93,7 @@ def embed(state: Path, location: Location, keys: Sequence[MeshKey], on_step: Cal
     with _move_lock(state) as lock, closing(open_replicated(location, certificates(state, keys))) as source:
         mover = lock.read() or secrets.token_hex(8)
         _write(lock, mover)
-        reason = (
-            f"the store is moving to host {host}; if that host is gone for good: meshflow store lead --accept-loss"
-        )
+        reason = f"the store is moving to host {host}; if that host is gone for good: meshflow store lead --accept-loss"
         try:
             if not source.set_fence(Fence(mover, reason)):
                 raise UsageError(f"nothing was changed: {(source.fence() or Fence('', 'try again')).reason}")
