@@ -187,6 +187,12 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     memory, gpus = given.pop("memory", None) or node.memory, given.pop("gpus", None)
     own, of_host = (tuple(offered_amounts(words).items()) for words in (given.pop("offers", ()), node.offers))
     size_bytes, lowers_cpus = memory_bytes(memory) if memory else None, given.pop("lowers_cpus", False)
-    options["share"] = ShareOptions(size_bytes, node.gpus if gpus is None else gpus, own, of_host, lowers_cpus)
+    lifetime_s, gpus = given.pop("lifetime_s", None), node.gpus if gpus is None else gpus
+    options["share"] = ShareOptions(size_bytes, gpus, own, of_host, lowers_cpus, lifetime_s)
+    if lifetime_s is not None:
+        queues = tuple(queue for queue in given.pop("queues", ()) or node.queues if queue not in ("workflow", "dag"))
+        if not queues:
+            raise UsageError("a node with a lifetime manages no runs, so it needs a queue of tasks: --queues task")
+        options |= {"queues": queues, "keeps_replica": False}
     options.update({key: value for key, value in given.items() if value not in (None, "", ())})
     return NodeOptions(**options)

@@ -39,6 +39,15 @@ def resource_options(function: F) -> F:
     return function
 
 
+def duration(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
+    """The callback for an option that takes a time above 0. Returns its seconds."""
+    from meshflow.config.durations import EXPECTED, seconds_of
+
+    if text is not None and not seconds_of(text):
+        raise click.BadParameter(f"it is {text!r}, expected {EXPECTED}")
+    return None if text is None else seconds_of(text)
+
+
 def _memory(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
     from meshflow.config.amounts import memory_bytes
 

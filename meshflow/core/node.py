@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Protocol, Unpack
 
+from meshflow.core.lifetime import Lifetime
 from meshflow.core.membership.membership import MemberFields, Membership
 from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
@@ -118,6 +119,10 @@ class Node:
         self.bookings = self._worker.bookings
         self.backlog = self._worker.backlog
         """The results that wait here. Large values that wait for the store count with them."""
+        cut_at = settings.worker.capacity.ends_at
+        self.lifetime = Lifetime(me.lifetime_s, cut_at, settings.idle_s, rng, now) if me.is_guest else None
+        self.is_cut = False
+        """Whether the time of this guest is over. The shell must end its tasks, and leave."""
         self.inventory = Inventory(self._asks, settings.worker.check_s)
         """The large values on this node. The shell reports fetched and saved ones."""
         self._runs = Owner(
@@ -350,7 +355,7 @@ class Node:
                 self._worker.completed(report, now)
             case Finished(value=value):
                 if value.holder:
-                    self.inventory.note_created(report.attempt.run, value.blob, now)
+                    self.inventory.note_created(report.attempt.run, value.blob, now, self._work_s(report))
                 elif report.rows:
                     key = value_key(report.attempt, persist=False)
                     if any(row.holder and row.blob.startswith(key) for row in report.rows):
@@ -360,6 +365,15 @@ class Node:
                 self._worker.output(attempt, chunk)
             case Returned(attempt=attempt, lacks=lacks, started_count=started_count):
                 self._worker.returned(attempt, lacks, started_count)
+
+    def must_store(self, report: Finished) -> bool:
+        """Whether the large result of an attempt must be in the store before its end is reported. A guest may be killed
+        without warning, so it holds no only copy of long work."""
+        return self.lifetime is not None and self._work_s(report) >= self.lifetime.long_work_s
+
+    def _work_s(self, report: Finished) -> float:
+        before_s = self.inventory.work_in(report.attempt.run, self._worker.blobs_of(report.attempt))
+        return before_s + report.ended_at - report.started_at
 
     def task_signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None, now: float
@@ -392,11 +406,16 @@ class Node:
                 effects += self._propagate(machine.flush(now), now)
         if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)
+        if self.lifetime is not None:
+            self.lifetime.update(now, is_idle=self._worker.is_idle())
+            effects += self.drain(now) if self.lifetime.reason else ()
+            self.is_cut = now >= self.lifetime.cut_at
         return effects
 
     def deadline(self) -> float:
         """When `flush` is next due without any input; `math.inf` for never."""
-        return min(self._jobs_at, *[machine.deadline() for machine in self._machines])
+        due = min(self._jobs_at, *[machine.deadline() for machine in self._machines])
+        return due if self.lifetime is None or self.is_cut else min(due, self.lifetime.deadline())
 
     def _flush_jobs(self, now: float) -> list[Effect]:
         """Flush runs and tasks, which exchange many messages. Their deadlines are only updated here, because this
@@ -445,7 +464,7 @@ class Node:
                     self._refresh_members()
                     self._worker.owner_gone(member.id, now)
                     self._watchers.forget(member.id)
-                    result += self._runs.node_gone(member.id, now)
+                    result += self._runs.node_gone(member, now)
                 case _:
                     pass
         if is_changed:

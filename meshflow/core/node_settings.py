@@ -1,6 +1,7 @@
 """The settings of all machines of a node."""
 
 from meshflow.core.dispatch.dispatch import DispatchSettings
+from meshflow.core.lifetime import IDLE_S
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.owner.claims import ClaimSettings
 from meshflow.core.owner.owner_settings import OwnerSettings
@@ -20,3 +21,5 @@ class NodeSettings(Struct):
     retention: RetentionSettings = field(default_factory=RetentionSettings)
     register_s: float = 10.0
     """Seconds between a node's entries in the store's list of nodes, where peers on other hosts look for a seed."""
+    idle_s: float = IDLE_S
+    """A guest leaves after this time without work."""

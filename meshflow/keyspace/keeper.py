@@ -204,7 +204,8 @@ class KeeperLoop(EngineHost):
         if took_s < _STUCK_S:
             return
         has_successor = self.engine.copy_count > 0 and any(
-            each.is_keeper and each.id != self._membership.me.id for each in self._membership.alive()
+            each.is_keeper and not each.is_guest and each.id != self._membership.me.id
+            for each in self._membership.alive()
         )
         if not self._has_logged_stuck:
             self._has_logged_stuck = True

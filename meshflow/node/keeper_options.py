@@ -33,6 +33,8 @@ class KeeperOptions(Struct):
     max_memory_bytes: int = 0
     policy: str = "noeviction"
     save_s: int = 60
+    lifetime_s: int = 0
+    """That of its node. The keeper of a guest only forwards requests."""
 
     def to_line(self) -> bytes:
         """The options as one line, for `from_line`."""

@@ -109,7 +109,7 @@ class NodeLoop:
         self.keys = KeyManager(keys, transport, loop, self._wake)
         """Changes the keys of `transport`."""
         self.stopped = asyncio.Event()
-        """Set when the node has drained and left."""
+        """Set when the node has drained, or when its time is over."""
         self.pollers = [self.keys.poll]
         self.on_run_end: Callable[[RunFinished], None] = lambda _: None
         """Called with the end of each workflow run that this node has managed."""
@@ -221,7 +221,7 @@ class NodeLoop:
                 poll()
         self._perform(self.node.flush(now))
         self._sleep(now)
-        if self.node.is_drained and not self.stopped.is_set() and self._storage.is_safe:
+        if (self.node.is_drained and not self.stopped.is_set() and self._storage.is_safe) or self.node.is_cut:
             self.stopped.set()
 
     def _sleep(self, now: float) -> None:
@@ -426,7 +426,8 @@ class NodeLoop:
             else:
                 self._report_finished(replace(report, value=replace(value, inline=earlier)))
 
-        self._blobs.save_result(finished.attempt, result or finished.value.inline, saved, persist=persist)
+        data, must_store = result or finished.value.inline, self.node.must_store(finished)
+        self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
 
     def _report_finished(self, finished: Finished) -> None:
         self.node.reported(finished, self._now())

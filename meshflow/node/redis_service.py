@@ -44,7 +44,8 @@ _STOP_S = 27.0
 def is_needed(me: Member, members: Sequence[Member], copies: int) -> bool:
     """Whether node `me`, which has no keeper, must start one. This is so if there are keepers, but too few for `copies`
     further copies of each key. All nodes come to the same result independently. Nodes on hosts without a keeper come
-    first. If nodes on one host have the same name, they may start one keeper too many."""
+    first. If nodes on one host have the same name, they may start one keeper too many. Guests hold no keys."""
+    is_used, members = any(each.is_keeper for each in members), [each for each in members if not each.is_guest]
     keepers = [member for member in members if member.is_keeper]
     served, hosts = {(keeper.name, _host_of(keeper)) for keeper in keepers}, {keeper.host for keeper in keepers}
     free = [
@@ -53,7 +54,7 @@ def is_needed(me: Member, members: Sequence[Member], copies: int) -> bool:
         if not member.is_keeper and (member.id == me.id or (keeper_name(member.name), _host_of(member)) not in served)
     ]
     free.sort(key=lambda member: (member.host in hosts, member.id))
-    missing_count = copies + 1 - len(keepers) if keepers else 0
+    missing_count = copies + 1 - len(keepers) if is_used else 0
     return me.id in [member.id for member in free[: max(missing_count, 0)]]
 
 

@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from meshflow.config.cron import CronCalendar
+from meshflow.core.lifetime import IDLE_S
 from meshflow.core.membership.membership_settings import PRESETS
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -141,6 +142,8 @@ class NodeOptions(Struct):
     is_alone: bool = False
     """Whether it is the only node of a private mesh, so that it blocks nobody if it is suspended."""
     share: ShareOptions = ShareOptions()
+    idle_s: float = IDLE_S
+    """A guest leaves after this time without work."""
 
 
 def serve(options: NodeOptions) -> int:
@@ -218,9 +221,10 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     limits = _limit_connections(options.transport)
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
     resources = share.capacity.text(options.slots, loop.time())
-    member = replace(_member(options, me, transport.address, resources), store_id=store_id, **locator.member_fields())
+    member = _member(options, me, transport.address, resources)
+    member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
-    settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention)
+    settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
@@ -295,6 +299,7 @@ def _redis_service(
         max_memory_bytes=redis.max_memory_bytes,
         policy=redis.policy,
         save_s=redis.save_s,
+        lifetime_s=member.lifetime_s,
     )
     return RedisService(keeper, folder, member, members)
 
@@ -366,6 +371,9 @@ async def _until_stopped(shell: NodeLoop, locator: StoreLocator, options: NodeOp
 
     async def drained() -> None:
         await shell.stopped.wait()
+        if (lifetime := shell.node.lifetime) is not None and lifetime.reason:
+            cut = ", ".join(name for _, name, _ in shell.node.status.running)
+            _LOG.info("this node leaves, because %s%s", lifetime.reason, cut and f"; it cuts {cut}")
         await locator.hand_over(shell.node)
 
     def stop() -> None:

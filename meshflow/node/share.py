@@ -18,11 +18,13 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import IO
 
+from meshflow.core.lifetime import cut_lead_s
 from meshflow.core.worker.bookings import Capacity
 from meshflow.errors import UsageError
 from meshflow.protocol.resources import MAX_AMOUNT, size_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.system import control_groups, host_resources
+from meshflow.system.process_tree import age_s
 
 _PREFIX = ".taken-"
 
@@ -47,6 +49,8 @@ class ShareOptions(Struct):
     """Those of the settings, which the other nodes of the host read too."""
     lowers_cpus: bool = False
     """Whether a task that needs more cpus than the node has slots runs with fewer."""
+    lifetime_s: float | None = None
+    """The time after the start of this process at which it must have ended; None: it is no guest."""
 
 
 class _Taken(Struct):
@@ -72,9 +76,14 @@ class Share:
         self._file: IO[str] | None = None
         self._has_all = False
         self._told_s = math.inf
-        self.capacity = Capacity(
-            ends_at=now + host_resources.end_time() - time.time(), max_cpus=MAX_AMOUNT if options.lowers_cpus else 0
-        )
+        left_s = host_resources.end_time() - time.time()
+        self.lifetime_s = 0
+        """As in `Member`."""
+        if options.lifetime_s is not None:
+            left_s = min(left_s, options.lifetime_s - age_s())
+            self.lifetime_s = max(1, round(left_s))
+            left_s -= cut_lead_s(self.lifetime_s)
+        self.capacity = Capacity(ends_at=now + left_s, max_cpus=MAX_AMOUNT if options.lowers_cpus else 0)
         self._take(is_first=True)
 
     @property

@@ -16,7 +16,8 @@ class Keeper(NamedTuple):
 
     node: NodeId
     voter: str
-    """Its voter. Each host has one, independent of the number of its keepers."""
+    """Its voter. Each host has one, independent of the number of its keepers. Empty: it belongs to a guest, and only
+    forwards requests."""
     address: str = ""
     """`host:port` where clients find it; empty if it has no port."""
 

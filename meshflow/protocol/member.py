@@ -49,6 +49,18 @@ class Member(Struct, tag=46):
     replica: ReplicaOffer | None = None
     store_id: str = ""
     """The id of the MongoDB database that its URL names, which is the same under all names. Empty: unknown."""
+    lifetime_s: int = 0
+    """The time that it had at its start, if it is a guest (`core/lifetime.py`); 0: it is permanent."""
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether it will end soon, and so must own nothing that others need."""
+        return self.lifetime_s > 0
+
+    @property
+    def may_own(self) -> bool:
+        """Whether it takes on runs and schedules."""
+        return not self.is_draining and not self.is_guest
 
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""

@@ -35,6 +35,7 @@ from meshflow.node.keeper_options import KeeperOptions
 from meshflow.node.redis_service import keeper_name
 from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
 from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store
 from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
@@ -111,7 +112,7 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     transport = Transport(me, key, bind, advertise=options.advertise, toward=options.seeds, others=others)
     name, host = keeper_name(options.name), socket.gethostname()
     member = Member(me, transport.address, name=name, host=host, pid=os.getpid(), has_store=False, is_keeper=True)
-    membership = Membership(member, PRESETS[options.preset], rng)
+    membership = Membership(replace(member, lifetime_s=options.lifetime_s), PRESETS[options.preset], rng)
     password = options.password.encode()
     settings = Settings(
         password=password,
@@ -142,9 +143,8 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     host = parse_address(transport.address).host if is_everywhere else options.host
     address = f"{host}:{options.port}" if options.host else ""
     storage = StoreThread(open_, loop, on_state, is_borrowing)
-    keeper = KeeperLoop(
-        membership, Keeper(me, voter.name, address), settings, voter, transport, storage, ring, loop, options.copies
-    )
+    own = Keeper(me, "" if options.lifetime_s else voter.name, address)
+    keeper = KeeperLoop(membership, own, settings, voter, transport, storage, ring, loop, options.copies)
     keeper.start(options.seeds)
     return keeper
 

@@ -28,7 +28,7 @@ _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
 # Places in `_stat_of`, and a flag there: proc_pid_stat(5).
-_PARENT, _FLAGS, _START_CODE, _ENV_START, _ENV_END = 1, 6, 23, 47, 48
+_PARENT, _FLAGS, _START_TIME, _START_CODE, _ENV_START, _ENV_END = 1, 6, 19, 23, 47, 48
 _PF_EXITING = 4
 
 _EXEC_S, _EXEC_POLL_S = 1.0, 0.0002
@@ -135,6 +135,14 @@ def _stat_of(pid: int) -> list[bytes]:
     """The fields in `/proc/PID/stat` after the name, which may contain any character. Raises as `_environment_of`."""
     with open(f"/proc/{pid}/stat", "rb") as file:
         return file.read().rpartition(b")")[2].split()
+
+
+def age_s() -> float:
+    """The time since the start of this process, which on a shared disk may have imported for long; 0: unknown."""
+    with suppress(OSError, AttributeError):
+        started_at = int(_stat_of(os.getpid())[_START_TIME]) / os.sysconf("SC_CLK_TCK")
+        return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started_at)
+    return 0.0
 
 
 def has_ended(child: int) -> bool:

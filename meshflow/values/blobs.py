@@ -115,13 +115,19 @@ class Blobs:
                 self._fetch_input(job.attempt.run, value, partial(fetched, key))
 
     def save_result(
-        self, attempt: Attempt, result: MemoryFile | bytes, then: Callable[[Value | Refused], None], *, persist: bool
+        self,
+        attempt: Attempt,
+        result: MemoryFile | bytes,
+        then: Callable[[Value | Refused], None],
+        *,
+        persist: bool,
+        must_store: bool = False,
     ) -> None:
         """Keep the result of an attempt. `then` gets its key, or the reason why it could not be kept."""
         run, key = attempt.run, value_key(attempt, persist=persist)
         try:
             memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
-            if persist or self._shelf.is_full:
+            if persist or must_store or self._shelf.is_full:
                 self._cache_copy(run, key, memory_file)
                 self._store(run, key, then)
                 return

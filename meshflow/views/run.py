@@ -546,7 +546,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     if entry.retry:
         task.first_started_at = task.first_started_at or task.started_at
     if entry.retry and entry.needs:
-        task.needs, task.raises = entry.needs, task.raises + 1
+        task.needs, task.raises = entry.needs, task.raises + (entry.state is not State.LOST)
     elif entry.retry and entry.state is State.FAILED:
         task.failures += 1
         task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)

@@ -3,6 +3,7 @@
 from meshflow.ids import NodeId
 from meshflow.node.redis_service import is_needed, keeper_name
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
 
 
 def node(number: int, host: str, name: str) -> Member:
@@ -34,3 +35,10 @@ def test_nodes_with_same_name_still_replicate_keys() -> None:
     assert [is_needed(each, [*on_hosts, keeper(on_hosts[0])], 1) for each in on_hosts[1:]] == [True, False]
     on_one = [node(number, "127.0.0.1", "worker") for number in (1, 2)]
     assert is_needed(on_one[1], [*on_one, keeper(on_one[0])], 1)
+
+
+def test_guests_neither_count_as_keepers_nor_start_one_for_copies() -> None:
+    login, guest, other = node(1, "192.0.2.1", "a"), node(2, "192.0.2.2", "b"), node(3, "192.0.2.3", "c")
+    guest, other, forwarder = (replace(each, lifetime_s=60) for each in (guest, other, keeper(guest)))
+    members = [login, guest, other, forwarder]
+    assert [is_needed(each, members, 0) for each in (login, other)] == [True, False]

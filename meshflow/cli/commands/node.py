@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import resource_options
+from meshflow.cli.arguments import duration, resource_options
 from meshflow.cli.base import command, hint, load_config, mesh_options
 from meshflow.cli.web_process import PORT, check_packages, serve_page
 from meshflow.errors import UsageError
@@ -32,6 +32,12 @@ if TYPE_CHECKING:
     "--preset",
     type=click.Choice(["local", "lan", "wan"]),
     help="How soon a silent node is declared dead.  [default: by --bind]",
+)
+@click.option(
+    "--lifetime", "lifetime_s", metavar="TIME", callback=duration, help="Run only tasks, and end within this time: 8h."
+)
+@click.option(
+    "--idle", "idle_s", metavar="TIME", callback=duration, help="With --lifetime: end when idle.  [default: 5m]"
 )
 @click.option("--redis-port", type=click.IntRange(1, 65535), metavar="PORT", help="Serve Redis clients at this port.")
 @click.option(
@@ -77,6 +83,8 @@ def node(
     names = tuple(queue.strip() for queue in queues.split(",") if queue.strip()) if queues else ()
     if queues is not None and not names:
         raise click.UsageError("--queues names no queue")
+    if given["idle_s"] and not given["lifetime_s"]:
+        raise click.UsageError("--idle is for nodes with a --lifetime, because others may be needed for their runs")
     if web_port is not None:
         check_packages()
     with started_early(), early_child(), ExitStack() as opened:

@@ -24,7 +24,8 @@ from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.resources import DURATION, total_of
+from meshflow.protocol.structs import Struct, field, replace
 
 _MAX_CODES_KNOWN = 4096
 """The number of digests that are remembered for each node. When there are more, all are forgotten and the code is sent
@@ -38,6 +39,14 @@ STREAMING_BUILD = 4
 """Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
 
 _STREAMING = " (on nodes of version 0.2.0 or later)"
+
+
+_PERMANENT = " (on nodes without a lifetime)"
+
+
+def permanent(queue: str) -> str:
+    """The queue that those nodes of `queue` serve which are no guests."""
+    return queue + _PERMANENT
 
 
 def streaming(queue: str) -> str:
@@ -101,6 +110,10 @@ def _queues_of(member: Member, *, has_streaming: bool) -> tuple[str, ...]:
     return (*member.queues, *map(streaming, member.queues)) if is_streaming else member.queues
 
 
+def _with_permanent_queues(member: Member) -> Member:
+    return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
+
+
 class Allotment(Struct):
     """Jobs that one node gets in one message, and the number of further waiting jobs for each node that could run
     them."""
@@ -122,6 +135,8 @@ class Dispatcher:
         self._ranks = ranks
         self.is_mixed = False
         """Whether a member is older than `STREAMING_BUILD`."""
+        self.guests: dict[NodeId, None] = {}
+        """The members with a lifetime, from the one that ends first."""
         self._me = me
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
@@ -158,6 +173,10 @@ class Dispatcher:
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
+        guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
+        self.guests = {guest: None for _, guest in guests}
+        if guests or any(_PERMANENT in name for name in self.waiting):
+            members = [_with_permanent_queues(member) for member in members]
         self.with_needs.set_members(members)
         before = self._queues
         self.is_mixed = any(member.build < STREAMING_BUILD and not member.is_keeper for member in members)
@@ -302,15 +321,21 @@ class Dispatcher:
                 continue
             self._lines[name] = self._lines.pop(name)
             takers.sort(key=lambda peer: -self._peers[peer].credit)
-            if len(takers) > 1 and (homes := line.jobs.homes(load)):
+            if homes := line.jobs.homes(load) if len(takers) > 1 else ():
                 takers.sort(key=lambda peer: peer not in homes)
-            self._distribute(line.jobs, takers, jobs, load, now)
+            for group in self._in_order(takers, homes) if self.guests else (takers,):
+                self._distribute(line.jobs, group, jobs, load, now)
             if not len(line.jobs):
                 self._close(name)
         allotments = [Allotment(to, tuple(given), self._backlog_for(to, now)) for to, given in jobs.items()]
         if self.with_needs.is_active:
             allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now, load)]
         return allotments
+
+    def _in_order(self, takers: Sequence[NodeId], homes: Container[NodeId]) -> list[list[NodeId]]:
+        """The nodes that share jobs, and then one guest after the other, so that spare guests become idle and leave."""
+        later = {peer: None for peer in takers if peer in self.guests and peer not in homes}
+        return [[peer for peer in takers if peer not in later], *([peer] for peer in self.guests if peer in later)]
 
     def _distribute(
         self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], load: Load, now: float

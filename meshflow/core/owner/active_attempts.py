@@ -90,6 +90,10 @@ class ActiveAttempts:
         sent = self._current[task]
         return sent.attempt(task), sent.node
 
+    def sent_at(self, task: int) -> float:
+        """When the job of the task's current attempt was sent; infinity: it was not."""
+        return self._current[task].at
+
     def take(self, task: int) -> tuple[Attempt, NodeId]:
         """Remove the task's current attempt. Returns the attempt and its node."""
         sent = self._current.pop(task)

@@ -139,7 +139,7 @@ class Claims:
         serving = self._serving_nodes(record.queue)
         if not serving and record.stop is not Stop.NONE:
             # Any node can end a run, and a user may have stopped it because no node serves its queue.
-            serving = {member.id: None for member in self._alive.values() if not member.is_draining}
+            serving = {member.id: None for member in self._alive.values() if member.may_own}
         if not serving or (hinted_by is None and self.me not in serving):
             return []
         # The member that sent the hint has chosen this node, so it is not passed on: views may differ for a while.
@@ -164,7 +164,7 @@ class Claims:
         if not self._serving:
             ranks: dict[tuple[Status, int], list[Member]] = {}
             for member in self._alive.values():
-                if not member.is_draining:
+                if member.may_own:
                     ranks.setdefault((member.status, -member.build), []).append(member)
             for rank in sorted(ranks):
                 found: dict[str, dict[NodeId, None]] = {}

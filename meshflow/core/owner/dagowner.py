@@ -14,6 +14,7 @@ Invariants:
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 8. Tasks that free memory go before the other tasks of their priority (`order.py`).
 9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`, `old_nodes.py`).
+10. No guest gets an `at_most_once` task without a duration, because it might cut it.
 """
 
 import math
@@ -21,8 +22,9 @@ from collections.abc import Sequence
 from typing import assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
-from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, streaming
+from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, permanent, streaming
 from meshflow.core.dispatch.queue import Waiting
+from meshflow.core.lifetime import needs_after_cut
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.inquiry import TakeoverInquiry
@@ -45,6 +47,7 @@ from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.jobs import DagJob, GroupJob
+from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Cancel, Completed, Finished, Output, Owned, Reports, ReportsAck, Returned, Work
 from meshflow.protocol.records import (
     Batch,
@@ -62,6 +65,7 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
+from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import replace
 
 _ENTRY_BYTES = 96
@@ -185,7 +189,12 @@ class DagOwner:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
         is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
-        return streaming(spec.queue) if is_streaming else spec.queue, spec.priority, self.blobs.home(task), needs
+        queue = permanent(spec.queue) if self._dispatcher.guests and self._needs_permanent_node(task) else spec.queue
+        return streaming(queue) if is_streaming else queue, spec.priority, self.blobs.home(task), needs
+
+    def _needs_permanent_node(self, task: int) -> bool:
+        spec = self.fold.tasks.shapes[task]
+        return spec.at_most_once and spec.splits is None and DURATION not in amounts_of(self.fold.needs.of(task, spec))
 
     @property
     def _later_tasks(self) -> LaterTasks:
@@ -218,14 +227,18 @@ class DagOwner:
 
     def runnable_on(self, tasks: Sequence[int], to: NodeId, needs: str = "") -> list[int]:
         """Those of the tasks that need an attempt now, and can have it on that node, which has booked these `needs`.
-        The others wait for another node if they need one (invariant 9)."""
+        The others wait for another node if they need one (invariants 9 and 10)."""
         found = self.waiting_of(tasks)
         if own := self.fold.needs.own:  # A task that needs more by now waits in another line too.
             found = [task for task in found if own.get(task, needs) == needs]
-        if self._dispatcher.build(to) >= STREAMING_BUILD:
+        if to in self._dispatcher.guests:
+            needs_other = self._needs_permanent_node
+        elif self._dispatcher.build(to) < STREAMING_BUILD:
+            needs_other = self._needs_later_node
+        else:
             return found
-        self._push([task for task in found if self._needs_later_node(task)])
-        return [task for task in found if not self._needs_later_node(task)]
+        self._push([task for task in found if needs_other(task)])
+        return [task for task in found if not needs_other(task)]
 
     def make_jobs(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
@@ -443,11 +456,20 @@ class DagOwner:
         self._receipts.gone(node)
         return [effect for task, _ in self.active.at(node) for effect in self._lose(task, "its node is gone")]
 
-    def _lose(self, task: int, why: str) -> list[Effect]:
+    def guest_left(self, guest: Member, now: float) -> list[Effect]:
+        """A guest has left, and has cut its attempts. Their tasks get more time."""
+        effects: list[Effect] = []
+        for task, _ in self.active.at(guest.id):
+            needs = self.fold.needs.of(task, self.fold.tasks.shapes[task])
+            more = needs_after_cut(needs, now - self.active.sent_at(task), guest.lifetime_s)
+            effects += self._lose(task, "the time of its node was over", more)
+        return effects + self.node_gone(guest.id)
+
+    def _lose(self, task: int, why: str, needs: str = "") -> list[Effect]:
         attempt, node = self.active.take(task)
         if task not in self.fold.started_on:  # invariant 6
             return []
-        end = lost_entry(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses)
+        end = lost_entry(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses, needs)
         requeued = Emit(JobRequeued(self.run, self.fold.tasks[task].name, attempt.attempt, node, end.reason))
         effects = [requeued, *self._end_attempt(end)]
         self._enqueue((task,) if self.fold.is_open(task) else ())

@@ -351,7 +351,9 @@ class DagRun(TaskGraph):
         return True
 
     def _await_retry(self, entry: TaskEnded) -> None:
-        if entry.state is State.LOST:
+        if entry.state is State.LOST and entry.needs:
+            self.needs.own[entry.task] = entry.needs
+        elif entry.state is State.LOST:
             self.losses[entry.task] += 1
         elif entry.needs:
             self.needs.note_raise(entry.task, entry.needs)

@@ -1,5 +1,5 @@
-"""What the next attempt at each task of a dag run needs: its options, those of its row, and more memory after it has
-run out. All of this follows from the log, so it survives the owner."""
+"""What the next attempt at each task of a dag run needs: its options, those of its row, and more memory or time after
+it has run out. All of this follows from the log, so it survives the owner."""
 
 from collections import Counter
 from collections.abc import Sequence

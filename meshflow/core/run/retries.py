@@ -12,7 +12,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Stop, TaskEnded
-from meshflow.protocol.resources import MEMORY, Amounts, amounts_of
+from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amount_text, amounts_of
 from meshflow.protocol.structs import replace
 
 
@@ -61,12 +61,16 @@ def _labels(own: str, count: int, earlier: str) -> str:
     return "\n".join(lines)
 
 
-def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int) -> TaskEnded:
-    """The log entry for an attempt that was lost on the node of that name."""
+def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int, needs: str = "") -> TaskEnded:
+    """The log entry for an attempt that was lost on the node of that name. With the `needs` of the next one, it was
+    cut, and does not count."""
     spec, reason = fold.tasks[attempt.task], f"attempt {attempt.attempt} on node {node} was lost: {why}"
     state, retry = State.LOST, True
     if spec.at_most_once:
         state, retry, reason = State.FAILED, False, f"{reason}; it may run at most once"
+    elif needs:
+        reason = f"{reason}; the next one gets {amount_text(DURATION, amounts_of(needs)[DURATION])}"
+        return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=True, needs=needs)
     elif fold.losses[attempt.task] + 1 >= max_losses:
         state, retry, reason = State.FAILED, False, f"{reason}; this has happened {max_losses} times"
     return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=retry)

@@ -130,8 +130,8 @@ class Schedules:
         if now < self._due_at:
             return []
         self._due_at = math.inf  # until the answer has come
-        self._candidates = [member.id for member in alive if not member.is_draining]
-        return [] if me.is_draining else [self._asks.ask(ScheduleScan(), ListRuns(parent=SCHEDULES))]
+        self._candidates = [member.id for member in alive if member.may_own]
+        return [self._asks.ask(ScheduleScan(), ListRuns(parent=SCHEDULES))] if me.may_own else []
 
     def deadline(self) -> float:
         """When `flush` is next due."""

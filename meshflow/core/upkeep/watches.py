@@ -101,9 +101,7 @@ def watcher_of(record: RunRecord, alive: Sequence[Member]) -> NodeId | None:
     added. None: there is no such node, or this is no active watch."""
     if (watch := watch_of(record)) is None or record.state is not State.COMPLETED:
         return None
-    able = [
-        each for each in alive if record.queue in each.queues and each.build >= SINCE_BUILD and not each.is_draining
-    ]
+    able = [each for each in alive if record.queue in each.queues and each.build >= SINCE_BUILD and each.may_own]
     near = [each for each in able if each.host == watch.host]
     return owner_of(record.run, [each.id for each in near or able]) if able else None
 

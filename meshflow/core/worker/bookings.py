@@ -32,7 +32,7 @@ class Capacity(Struct):
     devices: tuple[str, ...] = ()
     offers: tuple[tuple[str, int], ...] = ()
     ends_at: float = math.inf
-    """The end of its batch job, on the monotonic clock."""
+    """The time until which its tasks may run, on the monotonic clock."""
     max_cpus: int = 0
     """It accepts jobs with this many cpus, and gives them as many as it has slots. 0: the number of its slots."""
 

@@ -17,7 +17,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
 from meshflow.protocol.effects import DropBlobs, Effect, SaveBlobs, Send
-from meshflow.protocol.records import RunRecord
+from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.requests import LoadRun
 
 
@@ -27,8 +27,8 @@ class Inventory:
     def __init__(self, asks: PendingAsks, check_s: float) -> None:
         self._asks = asks
         self._check_s = check_s
-        self._created: dict[RunId, dict[str, None]] = {}
-        """The blobs that only this node has."""
+        self._created: dict[RunId, dict[str, float]] = {}
+        """The blobs that only this node has, with the seconds of work that would be lost with each."""
         self._check_at: dict[RunId, float] = {}
         """The time of the next check for each run with blobs on this node."""
         self._saving: dict[int, tuple[NodeId | None, RunId, tuple[str, ...]]] = {}
@@ -49,10 +49,15 @@ class Inventory:
             return self._save(sender, message.run, message.keys)
         return self._drop(message.run, message.keys)
 
-    def note_created(self, run: RunId, key: str, now: float) -> None:
+    def note_created(self, run: RunId, key: str, now: float, work_s: float = 0.0) -> None:
         """The result of a task stays on this node."""
-        self._created.setdefault(run, {})[key] = None
+        self._created.setdefault(run, {})[key] = work_s
         self.note_fetched(run, now)
+
+    def work_in(self, run: RunId, values: Sequence[Value]) -> float:
+        """The seconds that it would take to make those of the values again that only this node has."""
+        created = self._created.get(run, {})
+        return sum(created.get(value.blob, 0.0) for value in values)
 
     def note_fetched(self, run: RunId, now: float) -> None:
         """This node has a copy of a blob of that dag run."""

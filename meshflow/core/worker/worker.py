@@ -132,6 +132,10 @@ class Worker:
         jobs, lending = self.bookings.jobs, self._signals.lending
         return tuple([(attempt, needs, attempt in lending) for attempt, needs in jobs.items() if attempt in self._held])
 
+    def blobs_of(self, attempt: Attempt) -> list[Value]:
+        """The large inputs of an attempt on this node."""
+        return [] if (held := self._held.get(attempt)) is None else held.job.blobs
+
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
         all its own tasks wait for other tasks, because these can run on no other node."""

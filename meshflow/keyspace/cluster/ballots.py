@@ -43,6 +43,6 @@ def learn(memory: VoterMemory, layout: Layout) -> VoterMemory:
 def has_majority(layout: Layout, voters: Collection[str]) -> bool:
     """Whether these are a majority of the voters of `layout`. If the number of voters is even, the first one counts
     twice, so that one of two hosts can continue alone."""
-    all_voters = list(dict.fromkeys(keeper.voter for keeper in layout.keepers))
+    all_voters = list(dict.fromkeys(keeper.voter for keeper in layout.keepers if keeper.voter))
     counted = all_voters + all_voters[:1] * (len(all_voters) % 2 == 0)
     return 2 * sum(voter in voters for voter in counted) > len(counted)

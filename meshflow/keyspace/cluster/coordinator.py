@@ -133,6 +133,11 @@ class Coordinator:
         return [keeper.node for keeper in self.layout.keepers] == [self.first] and not layouts.is_sharded(self.layout)
 
     @property
+    def staying(self) -> set[NodeId]:
+        """The present keepers that can take over the keys."""
+        return {node for node, keeper in self.alive.items() if keeper is None or keeper.voter} - self.leaving
+
+    @property
     def has_majority(self) -> bool:
         """Whether most hosts of the layout are present."""
         voters = {keeper.voter for keeper in self.alive.values() if keeper is not None}
@@ -157,7 +162,7 @@ class Coordinator:
         """Process a message from a keeper."""
         match message:
             case AskVote() | AskAccept():
-                answer = self._voter.vote(message)
+                answer = self._voter.vote(message) if self._me.voter else None
                 if answer is not None:
                     self._send(sender, answer)
             case Vote() | Accepted():
@@ -261,7 +266,7 @@ class Coordinator:
             others = [node for node in self.alive if node != self._me.node]
             for node in others:
                 self._send(node, AskLayout(0))
-            if self._without_layout.issuperset(others):
+            if self._me.voter and self._without_layout.issuperset(others):
                 self._bootstrap(layouts.first(self._me))
 
     def _next_layout(self, now: float) -> Layout | None:
@@ -281,7 +286,8 @@ class Coordinator:
             self._review_at = now + _ASK_S
             return None
         if new or gone:
-            return layouts.changed(layout, gone, new)
+            changed = layouts.changed(layout, gone, new)
+            return changed if layouts.holders(changed) else None  # Only guests are left.
         return (
             layouts.moved(layout, self.wanted) if self._is_settled and self.wanted != layout.shards[0].nodes else None
         )

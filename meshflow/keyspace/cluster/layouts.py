@@ -34,7 +34,7 @@ def holders(layout: Layout) -> tuple[NodeId, ...]:
 def wanted(layout: Layout, copies: int, leaving: Collection[NodeId] = ()) -> tuple[NodeId, ...]:
     """The keepers that should hold the keys: a leader, and `copies` others, if there are enough keepers. Leaving
     keepers are used only if there are no others."""
-    voters = {keeper.node: keeper.voter for keeper in layout.keepers if keeper.node not in leaving}
+    voters = {keeper.node: keeper.voter for keeper in layout.keepers if keeper.voter and keeper.node not in leaving}
     if not voters:
         return holders(layout)
     staying = [node for node in holders(layout) if node in voters]

@@ -142,7 +142,7 @@ class ClusterMember:
     def is_free(self) -> bool:
         """Whether this keeper, which leaves, may end. If it still leads, it must call `freeze` and save the keys."""
         coordinator, held_by = self.coordinator, holders(self._layout)
-        staying = set(coordinator.alive) - coordinator.leaving
+        staying = coordinator.staying
         if self.replica.sessions is None and held_by and held_by[0] not in staying:
             # The keys may be on their way to this keeper, and the leader needs a majority to save them.
             is_successor = self.replica.copy.shard is not None and coordinator.has_majority

@@ -13,6 +13,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from meshflow.core.lifetime import cut_lead_s
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -85,9 +86,13 @@ class Cluster:
 
     # --- building and breaking ---
 
-    def add_node(self, queues: Sequence[str] = QUEUES, slots: int = 2, capacity: Capacity | None = None) -> NodeId:
+    def add_node(
+        self, queues: Sequence[str] = QUEUES, slots: int = 2, capacity: Capacity | None = None, lifetime_s: int = 0
+    ) -> NodeId:
         """Start a node that joins through some living nodes. The first one is alone."""
         id_, capacity = new_node_id(self.rng), capacity or self.capacity
+        if lifetime_s:
+            capacity = replace(capacity, ends_at=self.now + lifetime_s - cut_lead_s(lifetime_s))
         me = Member(
             id_,
             f"sim://{id_}",
@@ -97,6 +102,7 @@ class Cluster:
             store="sim",
             build=BUILD,
             resources=capacity.text(slots, self.now),
+            lifetime_s=lifetime_s,
         )
         settings = replace(self._settings, worker=replace(self._settings.worker, slots=slots, capacity=capacity))
         rng = random.Random(self.rng.random())

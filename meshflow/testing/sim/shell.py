@@ -125,9 +125,9 @@ class Shell:
     def _flush(self) -> None:
         now = self._world.clock.now
         self._perform(self.core.flush(now))
-        if self.core.is_drained and self._commits.is_idle and self.life.is_alive:
+        if (self.core.is_cut or (self.core.is_drained and self._commits.is_idle)) and self.life.is_alive:
             self._perform(self.core.leave(now))
-            self._end()
+            self.kill() if self.core.is_cut else self._end()
             return
         due = max(self.core.deadline(), now)
         if due < self._wake_at:

@@ -360,7 +360,7 @@ class Tasks:
         attempt, data = finished.attempt, finished.value.inline
         key = value_key(attempt, persist=job.persist)
         self._world.contents[key] = data
-        if not job.persist:
+        if not job.persist and not self._core.must_store(finished):
             self._shelf.blobs[key] = data
             value = Value(b"", key, LARGE_BYTES, self._core.id)
             self._core.reported(replace(finished, value=value), self._world.clock.now)

@@ -2,7 +2,7 @@
 
 import hiredis
 
-from tests.keyspace.cluster.world import DETECTION_S, Client, World
+from tests.keyspace.cluster.world import DETECTION_S, Client, Host, World
 
 
 def is_refused(answer: object) -> bool:
@@ -136,3 +136,20 @@ def test_deposed_leader_aborts_transactions_on_watched_keys() -> None:
     world.until(lambda: len(late.replies) == 5)
     assert str(late.replies[-2]).startswith("EXECABORT")
     assert late.replies[-1] == b"1"
+
+
+def test_keepers_of_guests_serve_keys_but_take_neither_them_nor_the_majority_along() -> None:
+    world = World(hosts=0)
+    guests = [world.start(Host("")) for _ in range(5)]
+    world.run(3.0)
+    assert world.founded is None
+    permanent = world.start()
+    world.run(3.0)
+    assert Client(guests[0]).ask("SET", "key", "kept") == b"OK"
+    assert permanent.member.coordinator.layout.shards[0].nodes == (permanent.id,)
+    for node in guests[1:]:
+        world.kill(node)
+    world.run(DETECTION_S + 1.0)
+    assert Client(guests[0]).ask("GET", "key") == b"kept"
+    permanent.member.leave()
+    assert permanent.member.is_free  # It must save the keys, and not wait for a guest to take them.

@@ -1,0 +1,67 @@
+"""The time of a *guest*: a node that will end soon, as in a batch job.
+
+A guest counts down on its own clock, because the signals of batch systems differ between sites and versions. First it
+drains. Shortly before its end it *cuts* the tasks that still run, and leaves. Their owners try them again.
+"""
+
+import random
+
+from meshflow.protocol.resources import DURATION, amounts_of, to_text
+
+IDLE_S = 300.0
+"""A guest leaves after this time without work, unless it is given another one."""
+
+
+def cut_lead_s(lifetime_s: float) -> float:
+    """How long before its end a guest cuts its tasks."""
+    return min(60.0, lifetime_s / 20)
+
+
+def _drain_lead_s(lifetime_s: float) -> float:
+    return min(300.0, lifetime_s / 10)
+
+
+def longest_task_s(lifetime_s: float) -> int:
+    """The longest duration that every new guest accepts. It leaves time to start, and to get the task."""
+    return int(lifetime_s - cut_lead_s(lifetime_s) - _drain_lead_s(lifetime_s))
+
+
+def needs_after_cut(needs: str, ran_s: float, lifetime_s: float) -> str:
+    """The needs of a task that a guest has cut: twice the time that it had, but not more than a new guest has, unless
+    it had that. Empty: it has run so briefly that nothing is learned."""
+    if ran_s < _drain_lead_s(lifetime_s):
+        return ""
+    amounts, longest_s, twice_s = amounts_of(needs), longest_task_s(lifetime_s), max(1, int(2 * ran_s))
+    wanted_s = twice_s if ran_s >= longest_s else min(twice_s, longest_s)
+    return to_text({**amounts, DURATION: max(wanted_s, amounts.get(DURATION, 0))})
+
+
+class Lifetime:
+    """When a guest drains. It cuts its tasks at `cut_at`."""
+
+    def __init__(self, lifetime_s: float, cut_at: float, idle_s: float, rng: random.Random, now: float) -> None:
+        self.cut_at = cut_at
+        self.long_work_s = 60.0
+        """A large result is saved in the store if it would take this long to make it again, with the results before it.
+        Saving all would overload the store."""
+        self.reason = ""
+        """Why it drains; empty: it need not."""
+        # Jobs that have started together must not all save their values at once.
+        self._drain_at = cut_at - _drain_lead_s(lifetime_s) * (1 + rng.random() / 2)
+        self._idle_s = idle_s
+        self._idle_since: float | None = now
+
+    def update(self, now: float, *, is_idle: bool) -> None:
+        """`is_idle`: the guest has no job, and has delivered all results."""
+        if not is_idle:
+            self._idle_since = None
+        elif self._idle_since is None:
+            self._idle_since = now
+        if not self.reason and now >= self.deadline():
+            self.reason = "its time ends" if now >= self._drain_at else f"it has had no work for {self._idle_s:g} s"
+
+    def deadline(self) -> float:
+        """The next time at which something is due."""
+        if self.reason:
+            return self.cut_at
+        return self._drain_at if self._idle_since is None else min(self._drain_at, self._idle_since + self._idle_s)
