@@ -1,0 +1,148 @@
+"""The Python environments of a host: finds the one with MeshFlow, and makes one.
+
+This module runs on other hosts, under the rules of `network/remote_host.py`.
+"""
+
+from __future__ import annotations
+
+import base64
+import io
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import zipfile
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from meshflow.network.remote_host import run
+
+if TYPE_CHECKING:
+    from typing import TypedDict
+
+    class Environment(TypedDict):
+        """A Python, and what it has."""
+
+        python: str
+        version: str
+        """The minor version: `3.11`."""
+        meshflow: str
+        """The version of MeshFlow; empty: it has none."""
+        build: int
+        packages: dict[str, str]
+
+
+_DESCRIBE = """
+import json, os, re, sys
+os.chdir("/")
+found = {"version": "%d.%d" % sys.version_info[:2], "meshflow": "", "build": 0, "packages": {}}
+try:
+    from importlib.metadata import distributions
+    from meshflow.version import BUILD, __version__
+except ImportError:
+    pass
+else:
+    named = [(each.metadata.get("Name") or "", each.version) for each in distributions()]
+    packages = {re.sub("[-_.]+", "-", name).lower(): version for name, version in reversed(named)}
+    found.update(meshflow=__version__, build=BUILD, packages=packages)
+print("\\n" + json.dumps(found))
+"""
+_DESCRIBE_S = 120.0
+_ERROR_LINES = 3
+
+
+def describe(python: str) -> Environment | None:
+    """What this Python has. None: it does not run."""
+    with suppress(OSError, ValueError, IndexError, subprocess.TimeoutExpired):
+        path = os.path.abspath(shutil.which(os.path.expanduser(python)) or python)
+        found: Environment = json.loads(run([path, "-c", _DESCRIBE], "", _DESCRIBE_S)[1].splitlines()[-1])
+        found["python"] = path
+        return found
+    return None
+
+
+def find(given: str, guesses: list[str], version: str) -> Environment:
+    """The environment of the `given` Python. Without one: the first that has MeshFlow and this minor version, of the
+    `guesses`, the Python of the command `meshflow`, and `python3`.
+
+    Raises:
+        RuntimeError: there is none; the message says what there is.
+    """
+    command = shutil.which("meshflow")
+    beside = [str(Path(command).resolve().with_name("python"))] if command else []
+    seen = []
+    for found in filter(None, map(describe, [given] if given else [*guesses, *beside, "python3"])):
+        if found["meshflow"] and found["version"] == version:
+            return found
+        seen.append(found)
+    remedy = "name another with --python, or make one with --install"
+    if not seen:
+        raise RuntimeError(f"{given or 'python3'} does not run there; {remedy}")
+    best = max(seen, key=lambda each: bool(each["meshflow"]))
+    if best["version"] != version and (best["meshflow"] or given):
+        raise RuntimeError(f"{best['python']} is Python {best['version']}, but this is Python {version}; {remedy}")
+    raise RuntimeError(f"{best['python']} has no MeshFlow; {remedy}")
+
+
+def python_in(folder: str) -> str:
+    """The Python that `install` makes in this folder."""
+    return os.path.join(folder, "environment", "bin", "python")
+
+
+def install(folder: str, base: str, version: str, requirements: list[str], archive: str) -> list[str]:
+    """Make an environment of this minor version with the `requirements`, and with the files of a zip `archive` in
+    base64. `base` is the Python to make it from; empty: any. Nothing is written outside `folder`. Returns the
+    requirements that could not be installed, which the first one must not be.
+
+    Raises:
+        RuntimeError: no environment can be made, or nothing can be installed.
+    """
+    python = python_in(folder)
+    installer = [*_create(Path(python).parents[1], base, version), "--quiet", "--no-deps"]
+    _check(f"{requirements[0]} cannot be installed", [*installer, requirements[0]])
+    failed = _install_what_can_be(installer, requirements[1:])
+    packages = Path(python).parents[1] / "lib" / f"python{version}" / "site-packages"
+    zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(packages)
+    command = Path(python).with_name("meshflow")
+    command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m meshflow "$@"\n')
+    command.chmod(0o700)
+    return failed
+
+
+def _create(target: Path, base: str, version: str) -> list[str]:
+    """Returns the command that installs into the new environment: that of uv if the host has it, or else pip's."""
+    shutil.rmtree(target, ignore_errors=True)
+    python = str(target / "bin" / "python")
+    described = filter(None, map(describe, [base] if base else [f"python{version}", sys.executable, "python3"]))
+    fitting = next((each["python"] for each in described if each["version"] == version), "")
+    if base and not fitting:
+        raise RuntimeError(f"{base} is no Python {version}")
+    uv = shutil.which("uv") or shutil.which("uv", path=os.path.expanduser("~/.local/bin"))
+    if not uv and fitting:
+        _check("no environment can be made; install uv or python3-venv there", [fitting, "-m", "venv", str(target)])
+        return [python, "-m", "pip", "install", "--no-cache-dir", "--no-compile", "--disable-pip-version-check"]
+    if not uv:
+        raise RuntimeError(f"it has no Python {version}; install one, or uv, which downloads it")
+    tool = ["env", f"UV_PYTHON_INSTALL_DIR={target.with_name('python')}", uv, "--no-cache"]
+    _check(f"uv can make no environment of Python {version}", [*tool, "venv", "-p", fitting or version, str(target)])
+    return [*tool, "pip", "install", "--python", python]
+
+
+def _install_what_can_be(installer: list[str], requirements: list[str]) -> list[str]:
+    """An installer refuses all if one is not in the index, as many packages of conda are not."""
+    if not requirements or run([*installer, *requirements])[0] == 0:
+        return []
+    if len(requirements) == 1:
+        return requirements
+    half = len(requirements) // 2
+    return _install_what_can_be(installer, requirements[:half]) + _install_what_can_be(installer, requirements[half:])
+
+
+def _check(problem: str, command: list[str]) -> None:
+    code, output, errors = run(command)
+    if code:
+        lines = [line.strip() for line in (errors or output).splitlines() if line.strip()]
+        raise RuntimeError(f"{problem}: {' '.join(lines[-_ERROR_LINES:])}")

@@ -1,0 +1,192 @@
+"""A node that outlives the command that starts it. All that belongs to it is in one folder below the state folder:
+
+    up/nodes/<name>/process.json   the process, and the options with which it was started
+    up/nodes/<name>/node.log
+    up/nodes/<name>/mesh.key       on other hosts
+    up/nodes/<name>/environment/   after `up --install`
+
+Hosts may share their state folder, so each has a `name` of its own. This module runs here and on other hosts, under
+the rules of `network/remote_host.py`.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import getpass
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from meshflow.network.remote_host import nodes, runtime_folders, start_time, state_folder
+
+_START_S = 120.0
+"""The time for a node to begin to listen. Its Python may be on a slow network file system."""
+_CONNECT_S = 5.0
+_POLL_S = 0.02
+_LOG_LINES = 3
+
+
+def folder_of(mesh: str, name: str) -> str:
+    """The folder of a node, which may not exist."""
+    return str(state_folder(mesh) / "up" / "nodes" / name)
+
+
+def create(folder: str) -> None:
+    """Make a folder and those above it, closed to other users."""
+    for each in (*reversed(Path(folder).parents), Path(folder)):
+        if not each.is_dir():
+            each.mkdir(0o700, exist_ok=True)
+
+
+def running(folder: str) -> dict[str, Any] | None:
+    """The `pid`, `address` and `options` of the node of this folder. None: it does not run."""
+    with suppress(OSError, ValueError):
+        process: dict[str, Any] = json.loads(Path(folder, "process.json").read_text())
+        if process["born"] and start_time(process["pid"]) == process["born"]:
+            return process
+    return None
+
+
+def ssh_addresses() -> list[str]:
+    """The addresses of the client and of this host in the ssh connection; empty if they are unknown."""
+    return os.environ.get("SSH_CONNECTION", "").split()[::2]
+
+
+def route_to(host: str, port: int) -> str:
+    """The address of this host in a connection to this port.
+
+    Raises:
+        RuntimeError: there is no such connection.
+    """
+    try:
+        with socket.create_connection((host, port), _CONNECT_S) as connection:
+            return str(connection.getsockname()[0])
+    except OSError as problem:
+        raise RuntimeError(
+            f"it cannot reach the node at {host}, port {port} ({problem.strerror or problem}); with a firewall, open a "
+            "port on all hosts, and name it: --bind ADDRESS:PORT"
+        ) from None
+
+
+def start(folder: str, mesh: str, command: list[str], variables: dict[str, str], keys: str, options: list[str]) -> str:
+    """Start a node in a session of its own, unless it runs. `keys` is the text for its key file; empty: it needs none.
+    `options` are only noted. Returns its address when it listens.
+
+    Raises:
+        RuntimeError: it has ended; the message has the end of its log.
+    """
+    create(folder)
+    with open(Path(folder, "start.lock"), "w") as lock:
+        with suppress(OSError):  # Some network file systems have no locks.
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        process = running(folder)
+        if process is None:
+            if keys:
+                with open(Path(folder, "mesh.key"), "w", opener=_open_private) as file:
+                    file.write(keys)
+            with open(Path(folder, "node.log"), "a", opener=_open_private) as log:
+                pid = _detach(command, {**os.environ, **variables}, log.fileno())
+            process = {"pid": pid, "born": start_time(pid), "address": "", "options": options}
+            Path(folder, "process.json").write_text(json.dumps(process))
+        process["address"] = _await_address(folder, mesh, process["pid"])
+        Path(folder, "process.json").write_text(json.dumps(process))
+    return str(process["address"])
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _detach(command: list[str], environment: dict[str, str], log: int) -> int:
+    """The process is nobody's child, so nobody has to wait for it."""
+    shell = ["sh", "-c", '"$@" >&2 & echo $!', "sh", *command]
+    return int(
+        subprocess.check_output(shell, stdin=subprocess.DEVNULL, stderr=log, env=environment, start_new_session=True)
+    )
+
+
+def _await_address(folder: str, mesh: str, pid: int) -> str:
+    give_up_at = time.monotonic() + _START_S
+    while running(folder) and time.monotonic() < give_up_at:
+        for entry in nodes(mesh):
+            with suppress(OSError):
+                if os.getsid(entry["pid"]) == os.getsid(pid):  # The command may be a script that starts the node.
+                    return str(entry["address"])
+        time.sleep(_POLL_S)
+    raise RuntimeError(f"the node has not started: {log_end(folder)}")
+
+
+def log_end(folder: str) -> str:
+    """The last lines of the log."""
+    lines = Path(folder, "node.log").read_text("utf-8", "replace").splitlines()
+    errors = [line[len("error: ") :] for line in lines[-_LOG_LINES:] if line.startswith("error: ")]
+    return "; ".join(errors[-1:] or filter(None, map(str.strip, lines[-_LOG_LINES:]))) or "its log is empty"
+
+
+def wait(folder: str, timeout_s: float) -> bool:
+    """Wait for the end of the node. Returns whether it has ended."""
+    give_up_at = time.monotonic() + timeout_s
+    while running(folder):
+        if time.monotonic() > give_up_at:
+            return False
+        time.sleep(_POLL_S)
+    return True
+
+
+def stop(folder: str) -> None:
+    """End the node within seconds, with its tasks.
+
+    Raises:
+        RuntimeError: it cannot be ended.
+    """
+    for number, wait_s in ((signal.SIGTERM, 1.0), (signal.SIGTERM, 10.0), (signal.SIGKILL, 10.0)):
+        process = running(folder)
+        if process is not None:
+            with suppress(ProcessLookupError):
+                os.kill(process["pid"], number)
+                os.kill(process["pid"], signal.SIGCONT)
+        if wait(folder, wait_s):
+            return
+    raise RuntimeError("the node does not end, although it was killed; it may wait for a file system")
+
+
+def remove(folder: str, mesh: str) -> bool:
+    """Remove the folder of a node that has ended, and what the last node of a host leaves. Returns whether the folder
+    was there."""
+    if not os.path.isdir(folder):
+        return False
+    shutil.rmtree(folder)
+    for runtime in [] if nodes(mesh) else runtime_folders(mesh):
+        shutil.rmtree(runtime, ignore_errors=True)
+        _remove_if_empty(runtime.parent)
+    for parent in list(Path(folder).parents)[:4]:  # Up to the folder of all meshes.
+        _remove_if_empty(parent)
+    return True
+
+
+def _remove_if_empty(folder: Path) -> None:
+    with suppress(OSError):
+        folder.rmdir()
+
+
+def kills_at_logout(root: str = "/") -> bool:
+    """Whether systemd ends the processes of this user at logout, by logind.conf(5)."""
+    folders = [Path(root, each, "systemd") for each in ("usr/lib", "run", "etc")]
+    parts = sorted((path for each in folders for path in each.glob("logind.conf.d/*.conf")), key=lambda path: path.name)
+    text = ""
+    for path in [each / "logind.conf" for each in folders] + parts:
+        with suppress(OSError):
+            text += path.read_text("utf-8", "replace") + "\n"
+    # The main file shows the default of its distribution as a comment.
+    settings = dict(re.findall(r"(?m)^#(KillUserProcesses)=(.*)", text) + re.findall(r"(?m)^\s*(\w+)\s*=(.*)", text))
+    only, excluded = (settings.get(name, "").split() for name in ("KillOnlyUsers", "KillExcludeUsers"))
+    is_on = settings.get("KillUserProcesses", "").strip().lower() in ("yes", "true", "on", "1")
+    return getpass.getuser() not in excluded and (getpass.getuser() in only if only else is_on)

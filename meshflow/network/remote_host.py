@@ -1,0 +1,100 @@
+"""The far end of an ssh session (`ssh.py`): it answers calls, and knows the folders and nodes of its host.
+
+This module is sent as text to a host that may have no MeshFlow, or another version. So it uses only the standard
+library of Python 3.7, and reads the files of `folder.py` and `private.py` by itself.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+_LOGIN_S = 10.0
+_LOGIN_MARK = "meshflow-environment"
+_STATE_INDEX, _START_INDEX = 0, 19
+
+
+def serve() -> None:
+    """Answer each line of stdin, `[module, function, arguments]`, with a line `[result, error]`."""
+    os.environ.update(_login_environment())
+    for line in sys.stdin.buffer:
+        module, function, arguments = json.loads(line)
+        try:
+            answer = [getattr(sys.modules[module], function)(*arguments), ""]
+        except Exception as problem:  # The other end reports it.
+            answer = [None, str(problem) or type(problem).__name__]
+        print(json.dumps(answer), flush=True)
+
+
+def _login_environment() -> dict[str, str]:
+    """The variables of a login shell, which ssh does not start for a command. Empty: it does not tell them."""
+    with suppress(OSError, subprocess.TimeoutExpired), tempfile.TemporaryFile() as output:
+        # All shells accept this form; csh takes no other option with -l.
+        script = f"echo {_LOGIN_MARK}; exec cat /proc/self/environ\n".encode()
+        shell = [os.environ.get("SHELL") or "sh", "-l"]
+        subprocess.run(shell, input=script, stdout=output, stderr=subprocess.DEVNULL, timeout=_LOGIN_S)
+        output.seek(0)
+        pairs = os.fsdecode(output.read()).partition(f"{_LOGIN_MARK}\n")[2].split("\0")
+        return {name: value for name, sign, value in (pair.partition("=") for pair in pairs) if name and sign}
+    return {}
+
+
+def run(command: list[str], stdin: str = "", timeout_s: float | None = None) -> tuple[int, str, str]:
+    """The exit code, stdout and stderr of a command."""
+    done = subprocess.run(command, input=stdin.encode(), capture_output=True, timeout=timeout_s)
+    return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
+
+
+def _chosen(variable: str, *below: str) -> list[Path]:
+    path = os.environ.get(variable, "")
+    return [Path(path, *below)] if os.path.isabs(path) else []
+
+
+def state_folder(mesh: str) -> Path:
+    """The state folder of a mesh, which may not exist."""
+    chosen = _chosen("MESHFLOW_STATE_DIR", mesh) + _chosen("XDG_STATE_HOME", "meshflow", mesh)
+    return chosen[0] if chosen else Path.home() / ".local/state/meshflow" / mesh
+
+
+def runtime_folders(mesh: str) -> list[Path]:
+    """The runtime folders of a mesh that exist and belong to this user. Nodes that were started in another kind of
+    session may have another one."""
+    usual = [*_chosen("XDG_RUNTIME_DIR", "meshflow"), Path(tempfile.gettempdir(), f"meshflow-{os.getuid()}")]
+    bases = [base for base in _chosen("MESHFLOW_RUNTIME_DIR") or usual if os.path.isdir(base / mesh)]
+    return [base / mesh for base in bases if base.lstat().st_uid == base.stat().st_uid == os.getuid()]
+
+
+def start_time(pid: int) -> str:
+    """When a process began, in the form of `NodeEntry.born`; empty: it has ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(")")[2].split()
+    except OSError:
+        return ""
+    return "" if fields[_STATE_INDEX] in "ZX" else fields[_START_INDEX]
+
+
+def nodes(mesh: str) -> list[dict[str, Any]]:
+    """The running nodes of a mesh on this host, with the fields of `NodeEntry`, the oldest first."""
+    found = []
+    for path in (path for folder in runtime_folders(mesh) for path in folder.glob("nodes/*.json")):
+        with suppress(OSError, ValueError, KeyError):
+            entry = json.loads(path.read_text("utf-8"))
+            if entry["born"] and start_time(entry["pid"]) == entry["born"]:
+                found.append(entry)
+    return sorted(found, key=lambda entry: entry["started_at"])
+
+
+def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
+    """The addresses at which a client on this host looks for a mesh, and the texts of the keys that it may have."""
+    keys: list[str] = []
+    folders = [*runtime_folders(mesh), state_folder(mesh)]
+    for path in _chosen("MESHFLOW_KEY_FILE") + [folder / "mesh.key" for folder in folders]:
+        with suppress(OSError):
+            keys += [word for word in path.read_text("utf-8", "replace").split() if word.startswith("meshkey")]
+    return [entry["address"] for entry in nodes(mesh)], list(dict.fromkeys(keys))

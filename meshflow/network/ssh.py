@@ -1,0 +1,218 @@
+"""Calls functions on another host, over one connection of the system's `ssh`, which knows the user's aliases, jump
+hosts, agents and second factors.
+
+The login shell only has to start `sh`, so it may be of any kind. `sh` starts a Python, which prints a mark; all output
+before it is from banners and startup files. The Python then gets the text of the modules, and answers calls
+(`remote_host.py`).
+
+Invariants:
+1. Everything travels on standard input, so no other user of either host sees it.
+2. Both ends stop when standard input is closed, so none outlives this process, however it ends.
+"""
+
+import atexit
+import inspect
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import ModuleType
+from typing import IO, ParamSpec, TypeVar, cast
+
+from meshflow.errors import MeshflowError, UsageError
+from meshflow.network import remote_host
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+CONTROL_VARIABLE = "MESHFLOW_SSH_CONTROL"
+"""Names a socket through which the sessions of several processes share the connection of the first."""
+
+_MARK = "meshflow-session"
+_BOOT = f"""
+import json, sys
+print("\\n{_MARK}", flush=True)
+for name, text in json.loads(sys.stdin.buffer.readline()):
+    module = sys.modules[name] = type(sys)(name)
+    exec(compile(text, name, "exec"), vars(module))
+sys.modules["{remote_host.__name__}"].serve()
+"""
+_SCRIPT = """\
+for python in {pythons} python3 python; do
+    if "$python" -IS -c 'import sys; sys.exit(sys.version_info < (3, 7))' </dev/null >/dev/null 2>&1; then
+        exec "$python" -IS -c {boot}
+    fi
+done; echo 'it has no python3 of version 3.7 or later' >&2; exit 1
+"""
+_ASKPASS = """\
+#!/bin/sh
+exec 3<"$0" 4>&1 </dev/tty >/dev/tty
+flock 3
+trap 'stty echo; echo; exit 1' INT TERM
+case $1 in *yes/no*) end= ;; *) end='\\n'; stty -echo ;; esac
+printf %s "$1"
+IFS= read -r answer
+stty echo
+printf "$end"
+printf '%s\\n' "$answer" >&4
+"""
+_OPTIONS = ("ClearAllForwardings=yes", "ServerAliveInterval=5", "ServerAliveCountMax=3")
+_CONNECT_S = 10
+_LOGIN_S = 60.0
+"""The time for a login at which no person can be asked. A startup file may wait for input that never comes."""
+_EXIT_S = 2.0
+_ERROR_LINES = 3
+_HOST = re.compile(r"[^\s\x00-\x1f\x7f-][^\s\x00-\x1f\x7f]{0,199}(?<!@)")
+
+_prompt_variables: dict[str, str] = {}
+
+
+class SshError(MeshflowError):
+    """A host cannot be reached, or a call has failed there. The message begins with its name."""
+
+
+def check_host(host: str) -> None:
+    """Raises:
+    UsageError: ssh would not take this text for a host.
+    """
+    if not _HOST.fullmatch(host) or "@-" in host:
+        raise UsageError(f"{host!r} is not a host; expected a name for ssh, such as lab2 or me@lab2.example.org")
+
+
+def has_terminal() -> bool:
+    """Whether ssh could ask the user on a terminal."""
+    with suppress(OSError), open("/dev/tty", "rb") as terminal:
+        return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    return False
+
+
+@contextmanager
+def prompts_in_turn() -> Iterator[None]:
+    """Sessions that are opened at the same time within this block ask for passwords one after the other."""
+    with tempfile.TemporaryDirectory() as folder:
+        program = Path(folder, "askpass")
+        program.write_text(_ASKPASS)
+        program.chmod(0o700)
+        if has_terminal() and os.access(program, os.X_OK) and "SSH_ASKPASS_REQUIRE" not in os.environ:
+            _prompt_variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+        try:
+            yield
+        finally:
+            _prompt_variables.clear()
+
+
+def ssh_command(host: str, *, may_ask: bool) -> list[str]:
+    """The command that starts `sh` on the host. The user's settings for ssh hold, except those for terminals."""
+    printed = subprocess.run(["ssh", "-G", "--", host], stdin=subprocess.DEVNULL, capture_output=True).stdout
+    pairs = (line.partition(" ") for line in os.fsdecode(printed).splitlines())
+    configured = {name for name, _, value in pairs if value != "none"}
+    options = [*_OPTIONS, *([] if may_ask else ["BatchMode=yes"])]
+    # The time for the connection includes that for the password of a jump host.
+    if "connecttimeout" not in configured and not (may_ask and configured & {"proxyjump", "proxycommand"}):
+        options.append(f"ConnectTimeout={_CONNECT_S}")
+    if "remotecommand" in configured:
+        options.append("RemoteCommand=none")
+    words = [word for option in options for word in ("-o", option)]
+    if control := os.environ.get(CONTROL_VARIABLE):
+        words += ["-o", "ControlMaster=auto", *([] if "controlpath" in configured else ["-S", control])]
+    return ["ssh", "-T", "-x", *words, "--", host, "sh"]
+
+
+class SshSession:
+    """A Python on `host` that has `remote_host` and these `modules`, which may import only the standard library and
+    those before them. `pythons` are tried before the host's own. Only one thread may use it at a time.
+
+    Raises:
+        UsageError: `host` is not the name of a host.
+        SshError: the login has failed, or the host has no Python.
+    """
+
+    def __init__(
+        self, host: str, modules: Sequence[ModuleType] = (), pythons: Sequence[str] = (), *, may_ask: bool = True
+    ) -> None:
+        check_host(host)
+        if shutil.which("ssh") is None:
+            raise SshError(f"{host}: this computer has no program ssh; install OpenSSH's client")
+        self.host = host
+        may_ask = may_ask and (has_terminal() or "SSH_ASKPASS" in os.environ)
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115  # A master of ssh that stays would keep a pipe open.
+        self._process = subprocess.Popen(
+            # Ctrl-C is for this program, which may go on.
+            ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *ssh_command(host, may_ask=may_ask)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=self._errors,
+            env={**os.environ, **_prompt_variables},
+            start_new_session=not may_ask,
+        )
+        self.reader, self.writer = cast(IO[bytes], self._process.stdout), cast(IO[bytes], self._process.stdin)
+        self._pid, self._is_open, self._last_words = os.getpid(), False, ""
+        atexit.register(self.close)
+        timer = threading.Timer(threading.TIMEOUT_MAX if may_ask else _LOGIN_S, self._process.terminate)
+        timer.daemon = True
+        timer.start()
+        try:
+            self._open(modules, pythons)
+        except BaseException:
+            self.close()
+            raise
+        finally:
+            timer.cancel()
+
+    def _open(self, modules: Sequence[ModuleType], pythons: Sequence[str]) -> None:
+        self._write(_SCRIPT.format(pythons=shlex.join(filter(None, pythons)), boot=shlex.quote(_BOOT)))
+        if f"{_MARK}\n".encode() not in self.reader:
+            raise self.failure()
+        self._is_open = True
+        self._errors.truncate(self._errors.seek(0))
+        self._write(json.dumps([(each.__name__, inspect.getsource(each)) for each in (remote_host, *modules)]) + "\n")
+
+    def call(self, function: Callable[P, T], /, *arguments: P.args, **_: P.kwargs) -> T:
+        """The result of a function of the modules. Arguments are positional. They and the result travel as JSON.
+
+        Raises:
+            SshError: the function has raised an error, or the connection has ended.
+        """
+        self._write(json.dumps([function.__module__, function.__name__, arguments]) + "\n")
+        for line in self.reader:
+            with suppress(ValueError, TypeError):  # A program that a startup file has left running may print too.
+                result, error = json.loads(line)
+                if error:
+                    raise SshError(f"{self.host}: {error}")
+                return cast(T, result)
+        raise self.failure()
+
+    def _write(self, text: str) -> None:
+        with suppress(OSError, ValueError):  # The reader notices the end.
+            self.writer.write(os.fsencode(text))
+            self.writer.flush()
+
+    def failure(self) -> SshError:
+        """The connection has ended. Returns the error, in the last words of ssh."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(_EXIT_S)
+        self.close()
+        ended = "the ssh connection has ended" if self._is_open else "its shell has ended, or waits for input"
+        return SshError(f"{self.host}: {self._last_words or ended}")
+
+    def close(self) -> None:
+        """End the session and its ssh. Any thread may call this, at any time."""
+        if self._pid != os.getpid():
+            return
+        self._pid = 0
+        atexit.unregister(self.close)
+        self._process.terminate()
+        self._process.wait()
+        with self._errors, suppress(OSError), self.writer:
+            self._errors.seek(0)
+            lines = self._errors.read().decode(errors="replace").splitlines()
+            printable = ["".join(filter(str.isprintable, line)).strip() for line in lines]
+            self._last_words = "; ".join([*filter(None, printable)][-_ERROR_LINES:])
+        self.reader.close()
