@@ -190,9 +190,12 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     lifetime_s, gpus = given.pop("lifetime_s", None), node.gpus if gpus is None else gpus
     options["share"] = ShareOptions(size_bytes, gpus, own, of_host, lowers_cpus, lifetime_s)
     if lifetime_s is not None:
-        queues = tuple(queue for queue in given.pop("queues", ()) or node.queues if queue not in ("workflow", "dag"))
-        if not queues:
-            raise UsageError("a node with a lifetime manages no runs, so it needs a queue of tasks: --queues task")
-        options |= {"queues": queues, "keeps_replica": False}
+        options |= {"queues": _guest_queues(given.pop("queues", ()) or node.queues), "keeps_replica": False}
     options.update({key: value for key, value in given.items() if value not in (None, "", ())})
     return NodeOptions(**options)
+
+
+def _guest_queues(queues: Sequence[str]) -> tuple[str, ...]:
+    if found := tuple(queue for queue in queues if queue not in ("workflow", "dag")):
+        return found
+    raise UsageError("a node with a lifetime manages no runs, so it needs a queue of tasks: --queues task")

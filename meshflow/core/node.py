@@ -464,7 +464,8 @@ class Node:
                     self._refresh_members()
                     self._worker.owner_gone(member.id, now)
                     self._watchers.forget(member.id)
-                    result += self._runs.node_gone(member, now)
+                    has_cut = member.is_guest and member.status is Status.LEFT
+                    result += self._runs.node_gone(member.id, now, member if has_cut else None)
                 case _:
                     pass
         if is_changed:

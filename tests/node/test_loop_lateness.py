@@ -66,7 +66,7 @@ class Stub:
         self.notes: list[str] = []
         self.late_s = 0.0
         self.me, self.membership = member(ME), self
-        self.is_drained = False
+        self.is_drained = self.is_cut = False
         self.wall = WallClock()
         self.backlog = Backlog()
         self.inbox, self._outbox = os.pipe()

@@ -49,7 +49,7 @@ from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.keys import run_of
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Owned, Reports, RunOpen, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
@@ -132,13 +132,13 @@ class Owner:
         add_member_names(self.names, members)
         self.dispatcher.set_members(members)
 
-    def node_gone(self, member: Member, now: float) -> list[Effect]:
-        """A member is dead or has left. Its attempts here are lost, and this node looks for its runs at once."""
+    def node_gone(self, node: NodeId, now: float, guest: Member | None = None) -> list[Effect]:
+        """A member is dead or has left. Its attempts here are lost, and this node looks for its runs at once. `guest`
+        is its record if it was a guest, and has left in order."""
         effects: list[Effect] = []
-        node, has_cut = member.id, member.is_guest and member.status is Status.LEFT
         for run, dag in self._dags.items():
             self._agenda.touch(run)
-            effects += dag.guest_left(member, now) if has_cut else dag.node_gone(node)
+            effects += dag.node_gone(node) if guest is None else dag.guest_left(guest, now)
         for relay in self._relays.values():
             relay.owner_gone(node)
         self._claims.node_gone(node, now)
