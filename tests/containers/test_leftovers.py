@@ -16,6 +16,7 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.system.process_tree import children_by_parent, descendants, send_signal
 from tests.containers.conftest import Node
 from tests.patience import PATIENCE_S
+from tests.skips import STRESS
 from tests.source_tree import ROOT
 from tests.system.real_mesh import is_running
 
@@ -42,6 +43,7 @@ bench.until(lambda: False)
 
 
 @pytest.mark.parametrize("victim", ["node", "task"])
+@STRESS
 def test_container_is_removed_however_its_task_is_killed(node: Node, tmp_path: Path, victim: str) -> None:
     if node.runtime == "apptainer":
         pytest.skip("its containers are processes of the task")
@@ -66,6 +68,7 @@ def test_container_is_removed_however_its_task_is_killed(node: Node, tmp_path: P
             process.kill()
 
 
+@STRESS
 def test_orphaned_container_is_removed_by_next_task(node: Node, tmp_path: Path) -> None:
     """Node, task, and what waits for the end of the task are killed together, but the container goes on."""
     if node.runtime == "apptainer":

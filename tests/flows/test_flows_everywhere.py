@@ -21,6 +21,7 @@ from meshflow.flows import (
 )
 from tests.flows.conftest import Composer, mapped
 from tests.patience import PATIENCE_S
+from tests.skips import STRESS
 from tests.system.conftest import hosts, make_mesh, pair
 from tests.system.real_mesh import RealMesh
 
@@ -207,6 +208,7 @@ def test_15_results_are_selected_by_exact_task_name(client: Client, composed: Co
         result("fram")
 
 
+@STRESS
 def test_host_with_remote_store_registers_flows_and_saves_results(
     pair: tuple[RealMesh, RealMesh], chain: FlowOfFlows, tmp_path: Path
 ) -> None:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 
 from meshflow.protocol.records import State
-from tests.patience import IS_LONG
+from tests.patience import IS_LONG, IS_STRESS
 from tests.system.real_mesh import RealMesh, finish, running
 
 pytestmark = pytest.mark.system
@@ -271,7 +271,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
         yield mesh
 
 
-SEEDS = range(100 if IS_LONG else 4)
+SEEDS = range(100 if IS_LONG else 4 if IS_STRESS else 1)
 SIZE = -(-len(WAYS) // 4)
 
 

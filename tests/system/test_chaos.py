@@ -103,11 +103,13 @@ def test_any_host_with_a_replica_may_be_lost_in_any_way(shell: RealMesh, fault: 
     assert sorted(row["victim"] for row in rows) == ["primary", "secondary"]
 
 
+@STRESS
 def test_chaos_on_one_host_without_namespaces_loses_nothing(shell: RealMesh) -> None:
     """Without namespaces: the faults of the network are left out, the others are not."""
     assert play(shell, 0, "--here", "--fault", "kill-all", "--fault", "loss") == [("kill-all", "all")]
 
 
+@STRESS
 def test_aborted_chaos_run_reports_reason_and_checks_partial_history(shell: RealMesh, tmp_path: Path) -> None:
     """Its exit code is not that of a broken promise, and runs that it did not wait for are not taken for lost."""
     folder = tmp_path / "kept"

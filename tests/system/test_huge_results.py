@@ -108,6 +108,7 @@ def test_call_without_lease_returns_result_over_message_limit(client: Client) ->
     assert [zlib.crc32(each) for each in client.gather(futures)] == [checksum(each) for each in sizes]
 
 
+@STRESS
 def test_result_over_blob_limit_reaches_next_task_without_store(mesh: RealMesh) -> None:
     run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
     assert run.result() == checksum(BEYOND_BLOB)

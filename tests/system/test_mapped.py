@@ -9,6 +9,7 @@ from meshflow import task, workflow
 from meshflow.errors import StopTask
 from meshflow.models import Action, TaskContext
 from meshflow.protocol.records import State
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish, printed, words
 
 pytestmark = pytest.mark.system
@@ -177,6 +178,7 @@ def counted(folder: str):
 
 
 @pytest.mark.parametrize("options", ["", "at_most_once=True"])
+@STRESS
 def test_another_node_takes_over_in_the_middle_of_a_map(tmp_path: Path, options: str) -> None:
     """The instances that run are adopted under the same names, and the others follow."""
     mesh = RealMesh(tmp_path / "mesh")

@@ -199,6 +199,7 @@ def test_owner_presumed_dead_does_not_disturb_run_when_it_resumes(mesh: RealMesh
     assert_recorded_once(mesh, run)
 
 
+@STRESS
 def test_many_runs_survive_successive_node_kills(mesh: RealMesh) -> None:
     """One node after the other is killed and replaced while twenty runs go on."""
     names = ["n0", "n1", "n2"]

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from meshflow.protocol.records import State
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 
 pytestmark = pytest.mark.system
@@ -29,6 +30,7 @@ def gated():
 """
 
 
+@STRESS
 def test_pause_survives_restart_of_all_nodes_and_shows_in_every_view(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()

@@ -18,6 +18,7 @@ from meshflow.protocol import dependencies
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.requests import ReadLog
 from meshflow.session.runs.handle import RunHandle
+from tests.skips import STRESS
 from tests.system.real_mesh import eventually, finish
 
 pytestmark = pytest.mark.system
@@ -81,6 +82,7 @@ def next_run(client: Client, plan: Plan) -> RunHandle:
     return run
 
 
+@STRESS
 def test_each_scheduled_run_uses_stored_code_with_current_clock_and_files(client: Client, script: Path) -> None:
     plan = client.schedules.add("* * * * * *", script, {"folder": "raw"}, overlaps=False)
     try:

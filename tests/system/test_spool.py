@@ -95,6 +95,7 @@ def assert_complete(mesh: RealMesh, run: RunHandle) -> None:
         assert text == name.encode() * (PRINTED_BYTES // 2)
 
 
+@STRESS
 def test_spooled_results_are_recorded_once_when_store_recovers(mesh: RealMesh) -> None:
     run = begun(mesh)
     before = named_files(mesh)

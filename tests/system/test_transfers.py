@@ -67,6 +67,7 @@ def check(run: str, mesh: RealMesh, times: int) -> None:
     assert (mesh.work / "ran").read_text().split() == ["made"] * times
 
 
+@STRESS
 def test_value_is_recomputed_if_holder_is_killed_during_transfer(
     pair: tuple[RealMesh, RealMesh], under_way: str
 ) -> None:

@@ -83,6 +83,7 @@ def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh,
     assert scans_of(mesh) == [0]
 
 
+@STRESS
 def test_watch_waits_for_markers_and_for_a_folder_that_has_gone(mesh: RealMesh, raw: Path) -> None:
     mesh.start("a")
     mesh.await_ready()
@@ -103,6 +104,7 @@ def test_watch_waits_for_markers_and_for_a_folder_that_has_gone(mesh: RealMesh, 
     assert scans_of(mesh) == [1, 2]
 
 
+@STRESS
 def test_run_for_a_changed_file_starts_after_the_earlier_one(mesh: RealMesh, raw: Path) -> None:
     mesh.start("a", ["workflow"])
     mesh.await_ready()

@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 
 from meshflow.protocol.records import State
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh, make_mesh
 from tests.system.real_mesh import events, finish
 
@@ -35,6 +36,7 @@ main.define({{large: first, small: first, first: second}})
 
 
 @pytest.mark.system
+@STRESS
 def test_step_runs_on_node_with_most_input_data_and_uses_cached_files(
     make_mesh: MakeMesh, s3_endpoint: str, caplog: pytest.LogCaptureFixture
 ) -> None:
