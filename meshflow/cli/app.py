@@ -34,6 +34,8 @@ COMMANDS = {
     "run": Entry("run:run", "Run a workflow on a mesh that is started only for it.", START),
     "demo": Entry("demo:demo", "Start three nodes, run a workflow on them, and stop them.", START),
     "node": Entry("node:node", "Run a node of the mesh in this terminal.", START),
+    "up": Entry("up:up", "Start nodes on other machines, over ssh or in batch jobs.", START),
+    "down": Entry("up:down", "Stop what up has started, and remove what it has copied.", START),
     "submit": Entry("submit:submit", "Send a workflow to the mesh.", WORK),
     "register": Entry("register:register", "Save a workflow in the mesh, to submit it later without its files.", WORK),
     "unregister": Entry("register:unregister", "Remove a registered workflow.", WORK),
@@ -128,7 +130,7 @@ def _plugin(name: str) -> click.Command | None:
 
 @click.group(cls=Commands, context_settings=CONTEXT_SETTINGS)
 @click.option("-c", "--config", metavar="FILE", help="Settings file to use.")
-@click.option("--connect", metavar="HOST:PORT", help="Node to connect to, instead of one on this host.")
+@click.option("--connect", metavar="HOST:PORT", help="Node to connect to, instead of one on this host; or ssh://HOST.")
 @click.option("-n", "--no-color", is_flag=True, help="No colours.")
 @click.version_option(__version__, "-V", "--version", message="MeshFlow, version %(version)s")
 @click.pass_context

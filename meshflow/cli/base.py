@@ -103,7 +103,7 @@ def command(name: str, **attributes: Any) -> Callable[[Callable[..., Any]], Comm
 def mesh_options(function: F) -> F:
     """The options of a command that connects to the mesh. They are also accepted before the command."""
     for names, metavar, text in (
-        (("--connect",), "HOST:PORT", "Node to connect to, instead of one on this host."),
+        (("--connect",), "HOST:PORT", "Node to connect to, instead of one on this host; or ssh://HOST."),
         (("-c", "--config"), "FILE", "Settings file to use."),
     ):
         function = click.option(*names, metavar=metavar, help=text, expose_value=False, callback=_remember)(function)

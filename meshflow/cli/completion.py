@@ -62,7 +62,10 @@ def _config(ctx: click.Context) -> "Config":
 def _client(ctx: click.Context) -> "Client":
     from meshflow.cli.base import open_client
 
-    return open_client(_config(ctx))
+    config = _config(ctx)
+    if config.settings.mesh.is_over_ssh:
+        raise LookupError("a login takes too long for a key press, and may ask for a password")
+    return open_client(config)
 
 
 def _runs(client: "Client", incomplete: str) -> Candidates:

@@ -26,6 +26,8 @@ no effect, because MeshFlow uses no Celery, no Redis and no polling."""
 
 PRESETS = ("local", "lan", "wan")
 
+SSH_PREFIX = "ssh://"
+
 _MAX_EXPANSIONS = 10
 
 Age = NewType("Age", str)
@@ -80,7 +82,7 @@ class MeshSettings(Struct):
     join: tuple[str, ...] = ()
     """`host:port` of nodes on other hosts. One of them must answer."""
     connect: str = ""
-    """`host:port` of the node for clients; empty: a node of this host."""
+    """`host:port` of the node for clients, or `ssh://host`; empty: a node of this host."""
     bind: str = ""
     """`host` or `host:port` to listen on; empty: loopback, which other hosts cannot reach."""
     advertise: str = ""
@@ -92,6 +94,11 @@ class MeshSettings(Struct):
     that only its own host can reach, else `lan`."""
     timeout_s: float = 5.0
     """The seconds that a client waits for the answer of a node before it tries the next; raise it on slow links."""
+
+    @property
+    def is_over_ssh(self) -> bool:
+        """Whether clients reach the mesh through ssh."""
+        return self.connect.startswith(SSH_PREFIX)
 
 
 class StoreSettings(Struct):

@@ -9,6 +9,7 @@ import base64
 import io
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
 
 _DESCRIBE = """
-import json, os, re, sys
+import json, os, sys
 os.chdir("/")
 found = {"version": "%d.%d" % sys.version_info[:2], "meshflow": "", "build": 0, "packages": {}}
 try:
@@ -45,13 +46,17 @@ try:
 except ImportError:
     pass
 else:
-    named = [(each.metadata.get("Name") or "", each.version) for each in distributions()]
-    packages = {re.sub("[-_.]+", "-", name).lower(): version for name, version in reversed(named)}
+    packages = {each.metadata.get("Name") or "": each.version for each in reversed([*distributions()])}
     found.update(meshflow=__version__, build=BUILD, packages=packages)
 print("\\n" + json.dumps(found))
 """
 _DESCRIBE_S = 120.0
 _ERROR_LINES = 3
+
+
+def canonical_name(name: str) -> str:
+    """The one spelling of the name of a package."""
+    return re.sub("[-_.]+", "-", name).lower()
 
 
 def describe(python: str) -> Environment | None:
@@ -60,6 +65,7 @@ def describe(python: str) -> Environment | None:
         path = os.path.abspath(shutil.which(os.path.expanduser(python)) or python)
         found: Environment = json.loads(run([path, "-c", _DESCRIBE], "", _DESCRIBE_S)[1].splitlines()[-1])
         found["python"] = path
+        found["packages"] = {canonical_name(name): version for name, version in found["packages"].items()}
         return found
     return None
 
@@ -92,10 +98,10 @@ def python_in(folder: str) -> str:
     return os.path.join(folder, "environment", "bin", "python")
 
 
-def install(folder: str, base: str, version: str, requirements: list[str], archive: str) -> list[str]:
+def install(folder: str, base: str, version: str, requirements: list[str], archive: str) -> None:
     """Make an environment of this minor version with the `requirements`, and with the files of a zip `archive` in
-    base64. `base` is the Python to make it from; empty: any. Nothing is written outside `folder`. Returns the
-    requirements that could not be installed, which the first one must not be.
+    base64. `base` is the Python to make it from; empty: any. Nothing is written outside `folder`.
+    Requirements that cannot be installed are left out, except the first.
 
     Raises:
         RuntimeError: no environment can be made, or nothing can be installed.
@@ -103,13 +109,12 @@ def install(folder: str, base: str, version: str, requirements: list[str], archi
     python = python_in(folder)
     installer = [*_create(Path(python).parents[1], base, version), "--quiet", "--no-deps"]
     _check(f"{requirements[0]} cannot be installed", [*installer, requirements[0]])
-    failed = _install_what_can_be(installer, requirements[1:])
+    _install_what_can_be(installer, requirements[1:])
     packages = Path(python).parents[1] / "lib" / f"python{version}" / "site-packages"
     zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(packages)
     command = Path(python).with_name("meshflow")
     command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m meshflow "$@"\n')
     command.chmod(0o700)
-    return failed
 
 
 def _create(target: Path, base: str, version: str) -> list[str]:
@@ -131,14 +136,12 @@ def _create(target: Path, base: str, version: str) -> list[str]:
     return [*tool, "pip", "install", "--python", python]
 
 
-def _install_what_can_be(installer: list[str], requirements: list[str]) -> list[str]:
+def _install_what_can_be(installer: list[str], requirements: list[str]) -> None:
     """An installer refuses all if one is not in the index, as many packages of conda are not."""
-    if not requirements or run([*installer, *requirements])[0] == 0:
-        return []
-    if len(requirements) == 1:
-        return requirements
-    half = len(requirements) // 2
-    return _install_what_can_be(installer, requirements[:half]) + _install_what_can_be(installer, requirements[half:])
+    if requirements and run([*installer, *requirements])[0] and len(requirements) > 1:
+        half = len(requirements) // 2
+        _install_what_can_be(installer, requirements[:half])
+        _install_what_can_be(installer, requirements[half:])
 
 
 def _check(problem: str, command: list[str]) -> None:

@@ -20,10 +20,12 @@ import shutil
 import signal
 import socket
 import subprocess
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from meshflow.network.remote_host import nodes, runtime_folders, start_time, state_folder
 
@@ -55,9 +57,22 @@ def running(folder: str) -> dict[str, Any] | None:
     return None
 
 
-def ssh_addresses() -> list[str]:
-    """The addresses of the client and of this host in the ssh connection; empty if they are unknown."""
-    return os.environ.get("SSH_CONNECTION", "").split()[::2]
+def addresses(mesh: str) -> list[str]:
+    """The addresses of all nodes of this host. Containers may see the files and processes of each other."""
+    return [entry["address"] for entry in nodes(mesh) if _is_own(urlsplit(entry["address"]).hostname or "")]
+
+
+def _is_own(host: str) -> bool:
+    with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+        probe.bind((host, 0))
+        return True
+    return False
+
+
+def ssh_address() -> str:
+    """The address at which ssh has reached this host; empty if it is unknown, or valid only on one link."""
+    address = "".join(os.environ.get("SSH_CONNECTION", "").split()[2:3])
+    return "" if "%" in address else address
 
 
 def route_to(host: str, port: int) -> str:
@@ -106,11 +121,11 @@ def _open_private(path: str, flags: int) -> int:
 
 
 def _detach(command: list[str], environment: dict[str, str], log: int) -> int:
-    """The process is nobody's child, so nobody has to wait for it."""
-    shell = ["sh", "-c", '"$@" >&2 & echo $!', "sh", *command]
-    return int(
-        subprocess.check_output(shell, stdin=subprocess.DEVNULL, stderr=log, env=environment, start_new_session=True)
+    node = subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
     )
+    threading.Thread(target=node.wait, daemon=True).start()
+    return node.pid
 
 
 def _await_address(folder: str, mesh: str, pid: int) -> str:
@@ -118,7 +133,7 @@ def _await_address(folder: str, mesh: str, pid: int) -> str:
     while running(folder) and time.monotonic() < give_up_at:
         for entry in nodes(mesh):
             with suppress(OSError):
-                if os.getsid(entry["pid"]) == os.getsid(pid):  # The command may be a script that starts the node.
+                if os.getsid(entry["pid"]) == pid:  # The command may be a script that starts the node.
                     return str(entry["address"])
         time.sleep(_POLL_S)
     raise RuntimeError(f"the node has not started: {log_end(folder)}")
@@ -126,7 +141,8 @@ def _await_address(folder: str, mesh: str, pid: int) -> str:
 
 def log_end(folder: str) -> str:
     """The last lines of the log."""
-    lines = Path(folder, "node.log").read_text("utf-8", "replace").splitlines()
+    log = Path(folder, "node.log")
+    lines = log.read_text("utf-8", "replace").splitlines() if log.exists() else ["see its log"]
     errors = [line[len("error: ") :] for line in lines[-_LOG_LINES:] if line.startswith("error: ")]
     return "; ".join(errors[-1:] or filter(None, map(str.strip, lines[-_LOG_LINES:]))) or "its log is empty"
 
@@ -158,18 +174,21 @@ def stop(folder: str) -> None:
     raise RuntimeError("the node does not end, although it was killed; it may wait for a file system")
 
 
-def remove(folder: str, mesh: str) -> bool:
-    """Remove the folder of a node that has ended, and what the last node of a host leaves. Returns whether the folder
-    was there."""
-    if not os.path.isdir(folder):
-        return False
-    shutil.rmtree(folder)
-    for runtime in [] if nodes(mesh) else runtime_folders(mesh):
-        shutil.rmtree(runtime, ignore_errors=True)
-        _remove_if_empty(runtime.parent)
-    for parent in list(Path(folder).parents)[:4]:  # Up to the folder of all meshes.
+def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
+    """Remove the folder of a node that has ended, and what the last node of a host leaves. `is_last`: the mesh has no
+    other node. Returns whether the folder was there."""
+    was_there, state = os.path.isdir(folder), state_folder(mesh)
+    if was_there:
+        shutil.rmtree(folder)
+    if (was_there or is_last) and not nodes(mesh):
+        for runtime in runtime_folders(mesh):
+            shutil.rmtree(runtime, ignore_errors=True)
+            _remove_if_empty(runtime.parent)
+        if is_last or not [*state.glob("up/*/*"), *state.glob("*.sqlite")]:  # Otherwise hosts share the folder.
+            shutil.rmtree(state / "code", ignore_errors=True)
+    for parent in (state / "up" / "nodes", state / "up", state, state.parent):
         _remove_if_empty(parent)
-    return True
+    return was_there
 
 
 def _remove_if_empty(folder: Path) -> None:

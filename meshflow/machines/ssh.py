@@ -1,6 +1,7 @@
 """Runs a command on another host, with the variables of a login shell there, and without the output of its banners."""
 
 import sys
+import threading
 from collections.abc import Sequence
 from contextlib import closing
 from subprocess import CompletedProcess
@@ -11,10 +12,14 @@ from meshflow.machines import environment, node_process
 from meshflow.network import remote_host
 from meshflow.network.ssh import SshSession
 
+_logins = threading.Semaphore(10)
+"""sshd drops connections while more logins than this are in progress (MaxStartups), as on a jump host."""
+
 
 def open_session(host: str, python: str = "") -> SshSession:
     """A session that can call `environment` and `node_process`. Raises as `SshSession`."""
-    return SshSession(host, (environment, node_process), (python, sys.executable))
+    with _logins:
+        return SshSession(host, (environment, node_process), (python, sys.executable))
 
 
 def folder_on(session: SshSession, mesh: str) -> str:

@@ -83,7 +83,10 @@ class Connections:
         wakeups: Wakeups,
         problems: Problems,
         on_frames: Callable[[list[bytes]], None],
+        route: Callable[[str], str] = str,
     ) -> None:
+        """`route` returns the address to dial for that of a target."""
+        self._route = route
         self._me = me
         self._keys = tuple(keys)
         self._settings = settings
@@ -219,7 +222,7 @@ class Connections:
     def _connect(self, target: Target) -> _Connection | None:
         names = (routing_id(self._me, number, target.peer) for number in self._numbers)
         try:
-            address = parse_address(target.address)
+            address = parse_address(self._route(target.address))
             dealers = open_dealers(self._context, self._keys, self._settings, names, address)
         except BadAddress as problem:
             self._problems.note(target.address, problem)

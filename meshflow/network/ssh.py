@@ -15,6 +15,7 @@ import inspect
 import json
 import os
 import re
+import secrets
 import shlex
 import shutil
 import subprocess
@@ -28,12 +29,12 @@ from typing import IO, ParamSpec, TypeVar, cast
 
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.network import remote_host
+from meshflow.network.private import PrivateFolder
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-CONTROL_VARIABLE = "MESHFLOW_SSH_CONTROL"
-"""Names a socket through which the sessions of several processes share the connection of the first."""
+_CONTROL_VARIABLE = "_MESHFLOW_SSH_CONTROL"
 
 _MARK = "meshflow-session"
 _BOOT = f"""
@@ -108,6 +109,17 @@ def prompts_in_turn() -> Iterator[None]:
             _prompt_variables.clear()
 
 
+def share_connection() -> None:
+    """From now on, the sessions of this process and of its children use the connection of the first, with its login.
+
+    Raises:
+        BadFolder: there is no private place for its socket.
+    """
+    # TMPDIR may be too long for the path of a socket, which ssh removes at its end.
+    folder = PrivateFolder(Path(f"/tmp/meshflow-{os.getuid()}"), "ssh", "ControlPath, a setting of ssh")
+    os.environ[_CONTROL_VARIABLE] = str(folder.ready() / secrets.token_hex(8))
+
+
 def ssh_command(host: str, *, may_ask: bool) -> list[str]:
     """The command that starts `sh` on the host. The user's settings for ssh hold, except those for terminals."""
     printed = subprocess.run(["ssh", "-G", "--", host], stdin=subprocess.DEVNULL, capture_output=True).stdout
@@ -120,7 +132,7 @@ def ssh_command(host: str, *, may_ask: bool) -> list[str]:
     if "remotecommand" in configured:
         options.append("RemoteCommand=none")
     words = [word for option in options for word in ("-o", option)]
-    if control := os.environ.get(CONTROL_VARIABLE):
+    if control := os.environ.get(_CONTROL_VARIABLE):
         words += ["-o", "ControlMaster=auto", *([] if "controlpath" in configured else ["-S", control])]
     return ["ssh", "-T", "-x", *words, "--", host, "sh"]
 

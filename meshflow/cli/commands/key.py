@@ -11,6 +11,7 @@ import click
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, output_option
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document
+from meshflow.errors import UsageError
 
 if TYPE_CHECKING:
     from meshflow.client.key_rotation import KeyChange
@@ -129,6 +130,8 @@ def _key_change() -> "Iterator[tuple[KeyChange, KeyRing]]":
 
     config = load_config()
     own = config.settings.mesh
+    if own.is_over_ssh:
+        raise UsageError(f"the key is changed on a host that has it, not through {own.connect}; type this there")
     ring = KeyRing(runtime_folder(own.name, os.environ), state_path(own.name, os.environ), own.key_file)
     mesh = open_mesh(config.settings)
     try:

@@ -62,6 +62,10 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
         token = secrets.token_urlsafe()
     known = _options()
     options = [text for name in ("connect", "config") if name in known for text in (f"--{name}", known[name])]
+    if config.settings.mesh.is_over_ssh:
+        from meshflow.network.ssh import share_connection
+
+        share_connection()  # Submissions and results have processes of their own.
     with open_client(config) as client, _listen(site.bind, port) as listener:
         port = listener.getsockname()[1]
         site = replace(site, url=site.url.replace("{port}", str(port)))

@@ -2,11 +2,11 @@
 
 import os
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.config.settings import Settings
+from meshflow.config.settings import SSH_PREFIX, MeshSettings, Settings
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_node_id
 from meshflow.network.address import parse_address
@@ -25,17 +25,57 @@ if TYPE_CHECKING:
 
 
 def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[str, str] = os.environ) -> Mesh:
-    """The mesh for a client with these settings: the mesh of the node at `connect` (`host:port`) or `mesh.connect`;
-    otherwise the one whose nodes run on this host or are named in `mesh.join`. This does not connect yet.
+    """The mesh for a client with these settings: the mesh of the node at `connect` (`host:port`, or `ssh://host`) or
+    `mesh.connect`; otherwise the one whose nodes run on this host or are named in `mesh.join`. This does not connect
+    yet.
 
     Raises:
         BadAddress: the argument is not an address.
         BadKey, UnsafeKeyFile, BadFolder: the key of the mesh cannot be read.
     """
     mesh = settings.mesh
+    requested, tunnel = connect or mesh.connect, None
+    if requested.startswith(SSH_PREFIX):
+        from meshflow.session.connection.tunnel import Tunnel
+
+        tunnel = Tunnel(requested.removeprefix(SSH_PREFIX).rstrip("/"), mesh.name)
+    addresses, keys = (tunnel.addresses, tunnel.keys) if tunnel else _own_sources(mesh, requested, environ)
+
+    def limits() -> "TransportSettings":
+        from meshflow.network.limits import TransportSettings  # Importing ZeroMQ takes 40 ms; "no mesh" needs none.
+
+        return TransportSettings(max_message_bytes=settings.limits.max_message_bytes)
+
+    def dial(address: str) -> Link:
+        return tunnel.link(address, dial_directly) if tunnel else dial_directly(address)
+
+    def dial_directly(address: str) -> Link:
+        from meshflow.network.client_connection import ClientConnection
+
+        key, *others = keys()
+        return ClientConnection(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
+
+    def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
+        from meshflow.session.connection.loop import ClientLoop
+
+        me = new_node_id(random.SystemRandom())
+        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, fetch, tunnel)
+
+    def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
+        from meshflow.session.connection.downloads import Fetcher
+
+        with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
+            return Fetcher(dial, members, store).fetch(run, value)
+
+    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel)
+
+
+def _own_sources(
+    mesh: MeshSettings, requested: str, environ: Mapping[str, str]
+) -> tuple[Callable[[], list[str]], Callable[[], tuple[MeshKey, ...]]]:
+    """The functions that return the current addresses and keys from the settings and files of this host."""
     runtime = runtime_folder(mesh.name, environ)
     ring = KeyRing(runtime, state_path(mesh.name, environ), mesh.key_file)
-    requested = connect or mesh.connect
     given = [str(parse_address(text)) for text in ([requested] if requested else mesh.join)]
 
     def addresses() -> list[str]:
@@ -46,30 +86,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
             ring.reload()  # The keys may change while a client is running.
         return ring.keys
 
-    def limits() -> "TransportSettings":
-        from meshflow.network.limits import TransportSettings  # Importing ZeroMQ takes 40 ms; "no mesh" needs none.
-
-        return TransportSettings(max_message_bytes=settings.limits.max_message_bytes)
-
-    def dial(address: str) -> Link:
-        from meshflow.network.client_connection import ClientConnection
-
-        key, *others = keys()
-        return ClientConnection(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
-
-    def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
-        from meshflow.session.connection.loop import ClientLoop
-
-        me = new_node_id(random.SystemRandom())
-        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, fetch)
-
-    def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
-        from meshflow.session.connection.downloads import Fetcher
-
-        with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
-            return Fetcher(dial, members, store).fetch(run, value)
-
-    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s)
+    return addresses, keys
 
 
 def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -> "Store | None":

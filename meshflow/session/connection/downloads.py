@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId, workflow_of
-from meshflow.network.address import parse_address
+from meshflow.network.address import Address, parse_address
 from meshflow.network.problems import Unreachable
 from meshflow.protocol import parts
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
@@ -27,6 +27,7 @@ from meshflow.values.transfer import Connection
 
 if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Dial
+    from meshflow.session.connection.tunnel import Tunnel
 
 _POLL_S = 0.005
 """The pause between two polls of the socket for files."""
@@ -39,10 +40,11 @@ _SILENT_S = 10.0
 class Fetcher:
     """Fetches values from the living `members`, or from the `store`."""
 
-    def __init__(self, dial: "Dial", members: Sequence[Member], store: Store) -> None:
+    def __init__(self, dial: "Dial", members: Sequence[Member], store: Store, tunnel: "Tunnel | None" = None) -> None:
         self._dial = dial
         self._members = members
         self._store = store
+        self._tunnel = tunnel
 
     def fetch(self, run: RunId, value: Value, producer: str = "") -> bytes | MemoryFile | None:
         """A value of this run; None: it no longer exists. `producer` is the name of the node that has made it, and may
@@ -57,7 +59,7 @@ class Fetcher:
         store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
         for member in dict.fromkeys(first + store_nodes[:1]):
             answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
-            found = _receive(member, answer) if isinstance(answer, BlobAt) else answer
+            found = self._receive(member, answer) if isinstance(answer, BlobAt) else answer
             # A node of version 0.1.0 sends the head of a value in parts.
             if found is not None and len(found) == value.size_bytes:
                 return found
@@ -97,11 +99,12 @@ class Fetcher:
                         return received[1]
         return None
 
-
-def _receive(member: Member, answer: BlobAt) -> MemoryFile | None:
-    with suppress(OSError, ValueError, OverflowError):
-        if answer.size_bytes:
-            file, host = write_memory_file([]), parse_address(member.address).host
-            Connection().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, file)
-            return file
-    return None
+    def _receive(self, member: Member, answer: BlobAt) -> MemoryFile | None:
+        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
+            if answer.size_bytes:
+                file, at = write_memory_file([]), Address(parse_address(member.address).host, answer.port)
+                if self._tunnel is not None:
+                    at = parse_address(stack.enter_context(closing(self._tunnel.forward(str(at)))).address)
+                Connection().receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)
+                return file
+        return None

@@ -27,7 +27,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller import Caller
@@ -61,6 +61,9 @@ from meshflow.session.connection.task_slot import TaskSlot
 from meshflow.session.connection.waiters import RunWaiters
 from meshflow.sources import notebook
 from meshflow.views.output import ChunkDecoder
+
+if TYPE_CHECKING:
+    from meshflow.session.connection.tunnel import Tunnel
 
 _STATUS_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are
@@ -103,6 +106,7 @@ class ClientLoop:
         max_out: int | None = None,
         names: Mapping[str, str] = MappingProxyType({}),
         fetch: Callable[[RunId, Value, Sequence[Member]], object] = lambda *_: None,
+        tunnel: "Tunnel | None" = None,
     ) -> None:
         caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out, report_s=1.0)
         self._poll = select.poll()
@@ -122,8 +126,10 @@ class ClientLoop:
         self._context = open_context(settings)
         self._wakeups = Wakeups()
         self._problems = Problems()
+        self._tunnel = tunnel
+        route = tunnel.route if tunnel else str
         self._connections = Connections(
-            me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames
+            me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames, route
         )
         self._inbox: deque[Callable[[], Sequence[Effect | EndLease]]] = deque()
         self._received: list[tuple[NodeId, Message]] = []
@@ -548,7 +554,7 @@ class ClientLoop:
                 "%s", "; ".join(map(str, ["the program waits for the mesh, of which no node answers", *problems]))
             )
             for problem in problems:
-                if isinstance(problem, WrongKey):
+                if isinstance(problem, WrongKey) and self._tunnel is None:  # A broken tunnel looks the same.
                     self._fail_waiters(problem)
         self._warn_of_needs()
         unserved = self._caller.unserved

@@ -30,6 +30,7 @@ from meshflow.views.nodes import NodeReport
 
 if TYPE_CHECKING:
     from meshflow.session.connection.loop import ClientLoop
+    from meshflow.session.connection.tunnel import Tunnel
     from meshflow.system.memory_file import MemoryFile
 
 
@@ -101,6 +102,7 @@ class Mesh:
         timeout_s: float,
         now: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
+        tunnel: "Tunnel | None" = None,
     ) -> None:
         self.now = now
         """The clock of this client, in monotonic seconds."""
@@ -110,6 +112,7 @@ class Mesh:
         """The number of nodes that this client has connected to so far. When it changes, watches must be requested
         again."""
         self._dial = dial
+        self._tunnel, self._owns_tunnel = tunnel, True
         self._addresses = addresses
         self._start_loop = start_loop
         self._timeout_s = timeout_s
@@ -144,6 +147,22 @@ class Mesh:
         self._link = None
         self._address = ""
 
+    def end(self) -> None:
+        """Close the connection for good. If it goes through ssh and is no clone, this ends its clones too."""
+        self.close()
+        if self._tunnel is not None and self._owns_tunnel:
+            self._tunnel.close()
+
+    def check_calls(self) -> None:
+        """Raises:
+        UsageError: no plain calls are made through this connection.
+        """
+        if self._tunnel is not None:
+            raise UsageError(
+                f"a client over ssh makes no plain calls, which would end with its connection to {self._tunnel.host}; "
+                "use client.map_durable(function, values), or run this program there"
+            )
+
     def start_loop(self, max_out: int | None = None) -> "ClientLoop":
         """Start the loop that makes calls and waits for runs. At most `max_out` calls run at the same time; None: as
         many as the mesh accepts.
@@ -165,7 +184,9 @@ class Mesh:
             timeout_s=self._timeout_s,
             now=self.now,
             sleep=self.sleep,
+            tunnel=self._tunnel,
         )
+        mesh._owns_tunnel = False
         mesh._members |= self._members
         mesh._names |= self._names
         return mesh
@@ -290,7 +311,7 @@ class Mesh:
         """A large value, as from `Fetcher.fetch`."""
         from meshflow.session.connection.downloads import Fetcher
 
-        return Fetcher(self._dial, self.living(), self).fetch(run, value, producer)
+        return Fetcher(self._dial, self.living(), self, self._tunnel).fetch(run, value, producer)
 
     # --- the node in use ---
 

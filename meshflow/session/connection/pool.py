@@ -83,6 +83,7 @@ class Connections:
         self.shared.close()
         for mesh in list(self._own.values()):
             mesh.close()
+        self.first.end()
 
 
 class SharedMesh:

@@ -56,8 +56,8 @@ class Session:
     _connections: Connections | None = None
 
     def __init__(self, config: Config | None = None, connect: str | None = None, *, mesh: Mesh | None = None) -> None:
-        """`connect` is `host:port` of a node; None: the node in the configuration, or else a node of this host, or else
-        that of `shared_client`. `mesh` is an existing connection.
+        """`connect` is `host:port` of a node, or `ssh://host`; None: the node in the configuration, or else a node of
+        this host, or else that of `shared_client`. `mesh` is an existing connection.
 
         Raises:
             NoMesh: no node answered.
@@ -298,6 +298,7 @@ def _connect(config: Config | None, connect: str | None) -> tuple[Config, Mesh]:
     try:
         mesh.connect()
     except NoMesh:
+        mesh.end()
         own = None if config is not None else find_shared_client(connect)
         if own is None:
             raise

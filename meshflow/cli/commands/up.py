@@ -1,0 +1,157 @@
+"""`meshflow up` and `meshflow down`: start and stop nodes on other machines."""
+
+import copy
+import sys
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from meshflow.cli.base import command, echo, hint, load_config, mesh_options
+from meshflow.cli.commands.node import node
+from meshflow.errors import MeshflowError, UsageError
+
+if TYPE_CHECKING:
+    from meshflow.config.config import Config
+    from meshflow.protocol.member import Member
+
+_HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "--redis-port")
+"""The options that are for the node of this host. The others are for the nodes that join it."""
+_EVERYWHERE = ("--preset",)
+_NOT_PASSED = ("--until-eof", "--connect", "--config", "--idle")
+
+
+def _node_options() -> list[click.Option]:
+    """The options of `node`. They are checked in the same way, but keep their texts."""
+
+    def keeping_text(option: click.Option) -> click.Option:
+        def check(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+            if option.callback is not None:
+                option.callback(ctx, parameter, value)
+            return value
+
+        kept = copy.copy(option)
+        kept.callback = check
+        return kept
+
+    options = [each for each in node.params if isinstance(each, click.Option) and each.opts[-1] not in _NOT_PASSED]
+    return [keeping_text(each) for each in options]
+
+
+def _words(ctx: click.Context, given: Mapping[str, Any]) -> dict[str, list[str]]:
+    """The words of each option that was typed, by its long name."""
+    words: dict[str, list[str]] = {}
+    for option in ctx.command.params:
+        name, flag = option.name or "", option.opts[-1]
+        if name in given and ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            values = given[name] if option.multiple else [given[name]]
+            words[flag] = [word for each in values for word in ([flag] if each is True else [flag, str(each)])]
+    return words
+
+
+def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
+    from os.path import abspath
+
+    from meshflow.protocol.structs import replace
+
+    config = load_config()
+    own = config.settings.mesh
+    if own.connect:
+        raise UsageError(f"this command works on the host where it is typed, not through {own.connect}; type it there")
+    own = replace(own, name=mesh or own.name, key_file=abspath(key_file) if key_file else own.key_file)
+    config.settings = replace(config.settings, mesh=own)
+    return config
+
+
+@command("up", params=_node_options())
+@click.argument("hosts", nargs=-1, metavar="[HOST]...")
+@click.option("--python", metavar="PATH", default="", help="Python on the hosts.  [default: the same path as here]")
+@click.option("--install", is_flag=True, help="Make an environment on each host, with the packages that are here.")
+@click.option("--dry-run", is_flag=True, help="Print the commands, and start nothing.")
+@mesh_options
+@click.pass_context
+def up(
+    ctx: click.Context,
+    /,
+    hosts: tuple[str, ...],
+    python: str,
+    install: bool,
+    dry_run: bool,
+    mesh: str | None,
+    key_file: str | None,
+    **given: Any,
+) -> None:
+    """Start a node on each HOST over ssh, and one here if there is none. They stay until `meshflow down`.
+
+    HOST is what you would give to ssh. The options of `node` apply to the nodes of the hosts; without a HOST, to the
+    one here. --bind, --advertise, --join, --key-file, --store, --web and --redis-port always apply to the one here, and
+    the hosts use the port of --bind too. Repeating the command starts only what is missing.
+    """
+    from meshflow.machines.hosts import Request, planned_commands, start_hosts
+
+    if (python or install) and not hosts:
+        raise click.UsageError("--python and --install are for other hosts; name them: meshflow up lab2 lab3")
+    config = _load_config(mesh, key_file)
+    typed = _words(ctx, given)
+    here = [word for flag, words in typed.items() if not hosts or flag in _HERE + _EVERYWHERE for word in words]
+    there = [word for flag, words in typed.items() if flag not in (*_HERE, "--name") for word in words]
+    request = Request(tuple(dict.fromkeys(hosts)), (*there,), (*here,), given["name"] or "", python, install)
+    if dry_run:
+        from meshflow.passwords import hide_passwords
+
+        click.echo(hide_passwords("\n".join(planned_commands(config, request))))
+        return
+    local, nodes = start_hosts(config, request, hint)
+    if local is not None and not local.is_new and here and not hosts:
+        hint("warning: the node here keeps its options; to change them, stop it first")
+    rows = {"here": _row(local.member, local.is_new)} if local else {}
+    results = {
+        host: each if isinstance(each, MeshflowError) else _row(each.member, each.is_new)
+        for host, each in nodes.items()
+    }
+    _report([*rows.items(), *results.items()])
+
+
+@command("down")
+@click.argument("names", nargs=-1, metavar="[HOST|POOL]...")
+@click.option("--now", "at_once", is_flag=True, help="Do not wait for running tasks; they run again later.")
+@click.option("--mesh", metavar="NAME", help="Name of the mesh.")
+@mesh_options
+def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
+    """Drain the nodes that `up` has started, and remove their keys, logs and environments. Stores stay.
+
+    Without a name: all of them, and last the node here. Running tasks finish first. After Ctrl-C the nodes go on
+    draining; repeat the command to remove the rest.
+    """
+    from meshflow.machines.hosts import noted_hosts
+    from meshflow.machines.teardown import NOT_STARTED, Teardown
+
+    config = _load_config(mesh)
+    teardown = Teardown(config, hint, at_once=at_once)
+    results = [*teardown.stop_hosts(names or noted_hosts(config.settings.mesh.name)).items()]
+    if not names and (outcome := teardown.stop_local()) != NOT_STARTED:
+        results.append(("here", outcome))
+    if not results or any(outcome == NOT_STARTED for _, outcome in results):
+        hint("down stops only what up has started; other nodes leave by: meshflow stop NODE")
+    _report(results)
+
+
+def _row(member: "Member", is_new: bool) -> str:
+    state = "started" if is_new else "running"
+    return f"{state}  node {member.name}  {member.address}  slots {member.slots}  queues {','.join(member.queues)}"
+
+
+def _report(results: Iterable[tuple[str, str | MeshflowError]]) -> None:
+    """Print a line for each host. If one has failed, the command ends with code 1."""
+    from meshflow.passwords import hide_passwords
+
+    rows = sorted(results, key=lambda row: isinstance(row[1], MeshflowError))
+    width = max((len(host) for host, result in rows if isinstance(result, str)), default=0)
+    for host, result in rows:
+        if isinstance(result, str):
+            echo(f"{host:{width}}  {result}")
+        else:
+            lines = "\n  ".join(filter(None, (hide_passwords(str(result)), result.hint)))
+            echo(click.style("error: ", fg="red") + lines, sys.stderr)
+    if any(isinstance(result, MeshflowError) for _, result in rows):
+        click.get_current_context().exit(1)

@@ -1,0 +1,296 @@
+"""`up HOST...`: checks hosts, and starts a node on each. Each host has one ssh connection and one thread, so one that
+fails or is slow harms no other.
+
+Invariant: a host is noted in the state folder before anything is written there, and until all of it is removed. So
+`down` finds what an interrupted command has left.
+"""
+
+import os
+import shlex
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import TypeVar
+from urllib.parse import quote, unquote
+
+from meshflow.config.config import Config, store_url
+from meshflow.errors import MeshflowError, UsageError
+from meshflow.ids import NodeId
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.machines import environment, node_process, packages
+from meshflow.machines.local_node import LocalNode, ensure_local_node, is_loopback, local_command, loopback_refusal
+from meshflow.machines.ssh import find_environment, folder_on, open_session
+from meshflow.network.address import Address, parse_address
+from meshflow.network.folder import runtime_folder, state_path
+from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
+from meshflow.protocol.client_messages import AskStatus, NodeStatus
+from meshflow.protocol.member import Member, Status
+from meshflow.protocol.structs import Struct
+from meshflow.session.connection.connect import open_mesh
+from meshflow.store.open import is_mongo
+from meshflow.version import BUILD, __version__
+
+T = TypeVar("T")
+
+Notify = Callable[[str], None]
+"""Tells the user of progress, or warns. Any thread may call it."""
+
+_JOIN_S = 15.0
+_POLL_S = 0.05
+_FIRST_FREE_PORT = 32768
+"""The system chooses ports from here on. A lower one was chosen by the user, probably for a firewall."""
+
+
+class Request(Struct):
+    """What `up` should start."""
+
+    hosts: tuple[str, ...]
+    words: tuple[str, ...] = ()
+    """Options of `meshflow node` for the nodes of the hosts."""
+    local_words: tuple[str, ...] = ()
+    """Those for a node that must be started here."""
+    name: str = ""
+    python: str = ""
+    installs: bool = False
+
+    def __post_init__(self) -> None:
+        for host in self.hosts:
+            check_host(host)
+
+    def name_on(self, host: str) -> str:
+        """The name of the node of a host."""
+        bare = host.rpartition("@")[2]
+        return f"{self.name}-{bare}" if self.name and len(self.hosts) > 1 else self.name or bare
+
+
+class HostNode(Struct):
+    """The node of a host."""
+
+    member: Member
+    is_new: bool
+
+
+def host_note(mesh: str, host: str) -> Path:
+    """The file that notes a host. It has the path of a Python there."""
+    return _notes(mesh) / quote(host, safe="")
+
+
+def noted_hosts(mesh: str) -> list[str]:
+    """The hosts on which `up` may have left something."""
+    return sorted(unquote(path.name) for path in _notes(mesh).glob("*"))
+
+
+def _notes(mesh: str) -> Path:
+    return state_path(mesh, os.environ) / "up" / "hosts"
+
+
+def on_each(hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T | MeshflowError]:
+    """The result of a function for all hosts at the same time, or its error. Ctrl-C does not wait for the threads."""
+    results: dict[str, T | MeshflowError] = {host: MeshflowError(f"{host}: no result") for host in hosts}
+
+    def call(host: str) -> None:
+        try:
+            results[host] = function(host)
+        except (MeshflowError, OSError) as problem:
+            results[host] = problem if isinstance(problem, SshError) else MeshflowError(f"{host}: {problem}")
+
+    threads = [threading.Thread(target=call, args=(host,), daemon=True) for host in results]
+    with prompts_in_turn():
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+    return results
+
+
+def status_at(config: Config, address: str) -> NodeStatus | None:
+    """The state of the node at this address. None: no node with the key of this host answers."""
+    with closing(open_mesh(config.settings, address)) as mesh:
+        answers = mesh.ask_each([Member(NodeId(""), address)], lambda _, number: AskStatus(number))
+    return next((each for each in answers.values() if isinstance(each, NodeStatus)), None)
+
+
+def start_hosts(
+    config: Config, request: Request, notify: Notify
+) -> tuple[LocalNode | None, Mapping[str, HostNode | MeshflowError]]:
+    """Start the nodes that are missing, and wait until they are members. The node here is None if no host has passed
+    its checks.
+
+    Raises: as `ensure_local_node`.
+    """
+    with ExitStack() as sessions:
+
+        def check(name: str) -> _Host:
+            session = sessions.enter_context(closing(open_session(name, request.python)))
+            return _Host(session, config, request, notify)
+
+        checked = on_each(request.hosts, check)
+        hosts = {name: each for name, each in checked.items() if isinstance(each, _Host)}
+        failed = {name: each for name, each in checked.items() if isinstance(each, MeshflowError)}
+        if failed and not hosts:
+            return None, failed
+        addresses = [each.address for each in hosts.values() if each.address]
+        toward = min(addresses, key=lambda each: (is_loopback(each), ":" in each), default="")
+        local = ensure_local_node(config, request.local_words, toward)
+        results = {**failed, **on_each(hosts, lambda name: hosts[name].start(local))}
+        return local, {name: results[name] for name in request.hosts}
+
+
+def planned_commands(config: Config, request: Request) -> list[str]:
+    """What `start_hosts` would run. This asks no host, so what only a host knows is in capitals."""
+    mesh = config.settings.mesh.name
+    seeds = sorted((entry.address for entry in runtime_folder(mesh, os.environ).peers()), key=is_loopback)
+    toward_hosts = ("--bind", "ADDRESS-HERE") if request.hosts and not config.settings.mesh.bind else ()
+    words = request.local_words if "--bind" in request.local_words else (*toward_hosts, *request.local_words)
+    commands = [] if seeds else [shlex.join(local_command(config, words))]
+    for host in request.hosts:
+        folder = f"STATE-FOLDER/up/nodes/{quote(host, safe='')}"
+        python = environment.python_in(folder) if request.installs else request.python or sys.executable
+        if request.installs:
+            install = ["uv", "pip", "install", "--python", python, "--no-deps", *packages.requirements()]
+            commands.append(shlex.join(["ssh", host, shlex.join(install)]))
+        seed = seeds[0] if seeds else "ADDRESS-HERE:PORT"
+        command = _node_command(python, mesh, request, host, seed, "ADDRESS-THERE", folder)
+        commands.append(shlex.join(["ssh", host, shlex.join(command)]))
+    return commands
+
+
+def _node_command(python: str, mesh: str, request: Request, host: str, seed: str, bind: str, folder: str) -> list[str]:
+    command = [python, "-P", "-m", "meshflow", "node", "--mesh", mesh, "--name", request.name_on(host)]
+    # Hosts may share a settings file that has the address of another.
+    places = ["--bind", bind, "--advertise", parse_address(bind, 0).host, "--join", seed]
+    return [*command, *places, "--key-file", f"{folder}/mesh.key", *request.words]
+
+
+class _Host:
+    """A host that has passed the checks.
+
+    Raises:
+        SshError: it has no fitting Python.
+    """
+
+    def __init__(self, session: SshSession, config: Config, request: Request, notify: Notify) -> None:
+        self._session, self._config, self._request, self._notify = session, config, request, notify
+        self._name, self._mesh = session.host, config.settings.mesh.name
+        self._folder = folder_on(session, self._mesh)
+        self.address = session.call(node_process.ssh_address)
+        """The address at which ssh has reached it; empty: unknown."""
+        self._nodes = self._running_nodes()
+        self._python = "" if self._nodes or request.installs else self._check(request.python)
+
+    def _running_nodes(self) -> list[str]:
+        own = self._session.call(node_process.running, self._folder)
+        if own is None or not own["address"]:  # `node_process.start` waits for one that is starting.
+            return [] if own else self._session.call(node_process.addresses, self._mesh)
+        if own["options"] != [*self._request.words] and self._request.words:
+            self._notify(f"warning: the node of {self._name} keeps its options; first: meshflow down {self._name}")
+        return [own["address"]]
+
+    def _check(self, python: str) -> str:
+        found = find_environment(self._session, self._mesh, python)
+        warnings = packages.differences(packages.versions(), found["packages"])
+        if (found["meshflow"], found["build"]) != (__version__, BUILD):
+            here = f"{__version__} (build {BUILD})"
+            warnings.insert(0, f"has MeshFlow {found['meshflow']} (build {found['build']}), and this is {here}")
+        if warnings and not self._request.installs:
+            warnings[-1] += "; --install makes an environment like this one"
+        for text in warnings:
+            self._notify(f"warning: {self._name} {text}")
+        return found["python"]
+
+    def start(self, local: LocalNode) -> HostNode:
+        """Start its node, unless it has one, and wait until that is a member.
+
+        Raises:
+            MeshflowError: it does not start or join. A node that was started is then stopped.
+        """
+        if self._nodes:
+            return HostNode(self._member_among(self._nodes, local), is_new=False)
+        bind = self._bind(parse_address(local.member.address))
+        note = host_note(self._mesh, self._name)
+        node_process.create(str(note.parent))
+        note.write_text(self._python or self._request.python)
+        try:
+            return HostNode(self._await_member(self._start_node(local, bind), local), is_new=True)
+        except MeshflowError:
+            with suppress(SshError):
+                self._session.call(node_process.stop, self._folder)
+                self._session.call(node_process.remove, self._folder, self._mesh)
+                note.unlink()
+            raise
+
+    def _member_among(self, addresses: Sequence[str], local: LocalNode) -> Member:
+        is_here = is_loopback(local.member.address)
+        for address in (each for each in addresses if is_here or not is_loopback(each)):
+            if status_at(self._config, address) is not None:
+                return self._await_member(address, local)
+        raise UsageError(
+            f"it has a node at {addresses[0]} that cannot be reached from here, or is of another mesh with the name "
+            f"{self._mesh!r}; end that node (meshflow down {self._name}, if up has started it), or use another --mesh"
+        )
+
+    def _bind(self, seed: Address) -> str:
+        if not is_loopback(str(seed)):
+            host = self._session.call(node_process.route_to, seed.host, seed.port)
+        elif not is_loopback(host := self.address or seed.host):
+            raise loopback_refusal(host)
+        words = self._request.local_words
+        given = words[words.index("--bind") + 1] if "--bind" in words else self._config.settings.mesh.bind
+        port = (given and parse_address(given, 0).port) or (seed.port if seed.port < _FIRST_FREE_PORT else 0)
+        return str(Address(host, 0 if host == seed.host else port))
+
+    def _start_node(self, local: LocalNode, bind: str) -> str:
+        python, request = self._python or self._install(), self._request
+        if self._session.call(node_process.kills_at_logout):
+            self._notify(
+                f"warning: {self._name} ends the processes of users who log out (KillUserProcesses), so its node may "
+                "end with this command; run it there as a service: meshflow deploy systemd"
+            )
+        command = _node_command(python, self._mesh, request, self._name, local.member.address, bind, self._folder)
+        variables, keys = _shared_settings(self._config, request.local_words), local.key_file.read_text("utf-8")
+        return self._session.call(
+            node_process.start, self._folder, self._mesh, command, variables, keys, [*request.words]
+        )
+
+    def _install(self) -> str:
+        requirements = packages.requirements()
+        self._notify(f"{self._name}: installing MeshFlow and {len(requirements)} packages")
+        self._session.call(node_process.create, self._folder)
+        self._session.call(
+            environment.install, self._folder, self._request.python, PYTHON, requirements, packages.archive()
+        )
+        return self._check(environment.python_in(self._folder))
+
+    def _await_member(self, address: str, local: LocalNode) -> Member:
+        """Both nodes answer this host, and the one here knows the other."""
+        give_up_at = time.monotonic() + _JOIN_S
+        while (status := status_at(self._config, address)) is not None and time.monotonic() < give_up_at:
+            if status.member.is_draining:
+                raise UsageError(f"its node is draining; repeat this after: meshflow down {self._name}")
+            here = status_at(self._config, local.member.address)
+            known = (here.member, *here.members) if here else ()
+            if any(each.id == status.member.id and each.status is Status.ALIVE for each in known):
+                return status.member
+            time.sleep(_POLL_S)
+        if status is None and not self._session.call(node_process.wait, self._folder, 0.0):
+            raise UsageError(
+                f"its node at {address} cannot be reached from here; with a firewall, open a port on all hosts, and "
+                "name it: --bind ADDRESS:PORT"
+            )
+        raise UsageError(f"its node has not joined the mesh: {self._session.call(node_process.log_end, self._folder)}")
+
+
+def _shared_settings(config: Config, local_words: Sequence[str]) -> dict[str, str]:
+    """The variables for the settings that all nodes must have in common. Arguments would show a password."""
+    settings = config.settings
+    url = local_words[local_words.index("--store") + 1] if "--store" in local_words else store_url(settings.store)
+    is_shared = is_mongo(url) and not any(name in url for name in ("localhost", "127.0.0.1", "[::1]"))
+    variables = {
+        "MESHFLOW_STORE__URL": url if is_shared else "",
+        "MESHFLOW_MESH__PRESET": settings.mesh.preset,
+        "MESHFLOW_LIMITS__MAX_MESSAGE_BYTES": str(settings.limits.max_message_bytes),
+    }
+    return {name: value for name, value in variables.items() if value}

@@ -1,0 +1,126 @@
+"""`down`: drains the nodes that `up` has started, and removes all that it has written. Stores and replicas stay."""
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from typing import Any
+
+from meshflow.config.config import Config
+from meshflow.errors import MeshflowError
+from meshflow.machines import node_process
+from meshflow.machines.hosts import Notify, host_note, noted_hosts, on_each, status_at
+from meshflow.machines.local_node import key_note, local_folder
+from meshflow.machines.ssh import folder_on, open_session
+from meshflow.network.folder import runtime_folder, shared_key_path, state_path
+from meshflow.network.ssh import SshError, check_host
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.member import Status
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import NoMesh
+
+STOPPED, HAD_ENDED, NOT_STARTED = "stopped", "had ended", "has nothing from up"
+
+_SAVE_S = 300.0
+"""The time for a node without tasks to save its values, and to hand over its runs and its replica."""
+_NO_STORE_S = 2.0
+"""The same if it has no store, so that it would wait in vain."""
+_POLL_S = 0.5
+
+
+class Teardown:
+    """Stops nodes of the mesh of these settings. With `at_once`, their running tasks do not finish."""
+
+    def __init__(self, config: Config, notify: Notify, *, at_once: bool = False) -> None:
+        self._config, self._notify, self._at_once = config, notify, at_once
+        self._mesh = config.settings.mesh.name
+
+    def stop_hosts(self, hosts: Sequence[str]) -> dict[str, str | MeshflowError]:
+        """What has become of the node of each host. An error says what remains.
+
+        Raises:
+            UsageError: a text is not the name of a host.
+        """
+        for host in hosts:
+            check_host(host)
+        return on_each(hosts, self._stop_host)
+
+    def _stop_host(self, host: str) -> str:
+        note = host_note(self._mesh, host)
+        try:
+            with closing(open_session(host, note.read_text() if note.exists() else "")) as session:
+                folder = folder_on(session, self._mesh)
+                outcome = STOPPED if self._stop(host, folder, session.call) else HAD_ENDED
+                outcome = outcome if session.call(node_process.remove, folder, self._mesh) else NOT_STARTED
+        except SshError as problem:
+            if note.exists():
+                problem.hint = (
+                    f"its node, key and log may remain; repeat this when it is back. If it is gone for good: rm {note}"
+                )
+            raise
+        note.unlink(missing_ok=True)
+        return outcome
+
+    def stop_local(self) -> str:
+        """Stop the node that `up` has started here. If the mesh has no other, remove the key that `up` has made.
+
+        Raises:
+            MeshflowError: the node does not end.
+        """
+        folder, state = local_folder(self._mesh), state_path(self._mesh, os.environ)
+        is_last = not noted_hosts(self._mesh) and not self._has_other_nodes(folder)
+        try:
+            outcome = STOPPED if self._stop("this host", folder, lambda call, *given: call(*given)) else HAD_ENDED
+        except RuntimeError as problem:
+            raise MeshflowError(f"on this host, {problem}") from None
+        outcome = outcome if os.path.isdir(folder) else NOT_STARTED
+        if is_last and key_note(self._mesh).exists():
+            shared_key_path(state).unlink(missing_ok=True)
+            key_note(self._mesh).unlink()
+        with suppress(OSError):
+            host_note(self._mesh, "any").parent.rmdir()
+        node_process.remove(folder, self._mesh, is_last)
+        return outcome
+
+    def _has_other_nodes(self, folder: str) -> bool:
+        own = (node_process.running(folder) or {}).get("address")
+        if not os.path.isdir(folder) and not key_note(self._mesh).exists():
+            return True
+        if not runtime_folder(self._mesh, os.environ).peers():
+            return False
+        with suppress(NoMesh), closing(open_mesh(self._config.settings)) as mesh:
+            answering = [report.member for report in mesh.nodes() if report.state == "alive"]
+            return any(each.address != own and not each.is_keeper for each in answering)
+        return True
+
+    def _stop(self, host: str, folder: str, call: Callable[..., Any]) -> bool:
+        """`call` runs a function on the host. Returns whether the node was running."""
+        process = call(node_process.running, folder)
+        if process is None:
+            return False
+        if not self._at_once and process["address"] and (status := status_at(self._config, process["address"])):
+            self._drain(host, status, lambda: bool(call(node_process.wait, folder, _POLL_S)))
+        call(node_process.stop, folder)
+        return True
+
+    def _drain(self, host: str, status: NodeStatus, has_ended: Callable[[], bool]) -> None:
+        """A message drains it, because a second signal would end its tasks if the command is repeated."""
+        with closing(open_mesh(self._config.settings, status.member.address)) as mesh:
+            mesh.drain(status.member)
+        busy_at, is_announced = time.monotonic(), False
+        while not has_ended():
+            latest = status_at(self._config, status.member.address)
+            status = latest or status
+            if latest is not None and latest.running:
+                busy_at = time.monotonic()
+                if not is_announced:
+                    self._notify(f"{host}: waiting for running tasks ({len(latest.running)}); down --now ends them")
+                is_announced = True
+            elif time.monotonic() - busy_at > (_SAVE_S if _has_store(status) else _NO_STORE_S):
+                self._notify(f"warning: the node of {host} cannot hand over its work; what is not saved runs again")
+                return
+
+
+def _has_store(status: NodeStatus) -> bool:
+    holders = [each for each in (status.member, *status.members) if each.has_store and each.status is Status.ALIVE]
+    return bool(holders) and not status.store_error
