@@ -26,6 +26,7 @@ REMEDIES = {
     "chromium": "apt install chromium",
     "dash": "apt install dash",
     "docker": "start a Docker engine",
+    "fish": "apt install fish",
     "large libraries": "make libraries",
     "mongod": "install mongodb from conda-forge, or set MESHFLOW_TEST_MONGODB_URI",
     "namespaces": "run as root, after apt install iproute2 nftables",
@@ -34,6 +35,8 @@ REMEDIES = {
     "root": "run as root",
     "samtools": "apt install samtools",
     "small libraries": "make extras",
+    "sshd": "apt install openssh-server openssh-client",
+    "tcsh": "apt install tcsh",
     "test.test_concurrent_futures": "apt install libpython3.11-testsuite, or that of your version",
 }
 """`{what a test may need: how to get it}`."""

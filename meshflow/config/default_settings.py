@@ -21,7 +21,7 @@ node:
 mesh:
   name: default             # nodes on one host find each other by this name
   join: []                  # host:port of nodes on other hosts
-  connect: ''               # host:port of the node that clients use; empty: a node on this host
+  connect: ''               # host:port of the node that clients use, or ssh://host; empty: a node on this host
   bind: ''                  # host or host:port to listen on; empty: loopback only
   advertise: ''             # host name or address at which other nodes reach this node
   key_file: ''              # empty: the key of this host's mesh, created at the first start

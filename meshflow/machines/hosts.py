@@ -21,7 +21,15 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process, packages
-from meshflow.machines.local_node import LocalNode, ensure_local_node, is_loopback, local_command, loopback_refusal
+from meshflow.machines.local_node import (
+    LocalNode,
+    ensure_local_node,
+    is_loopback,
+    local_command,
+    local_options,
+    loopback_refusal,
+    option_value,
+)
 from meshflow.machines.ssh import find_environment, folder_on, open_session
 from meshflow.network.address import Address, parse_address
 from meshflow.network.folder import runtime_folder, state_path
@@ -40,8 +48,6 @@ Notify = Callable[[str], None]
 
 _JOIN_S = 15.0
 _POLL_S = 0.05
-_FIRST_FREE_PORT = 32768
-"""The system chooses ports from here on. A lower one was chosen by the user, probably for a firewall."""
 
 
 class Request(Struct):
@@ -209,7 +215,7 @@ class _Host:
         """
         if self._nodes:
             return HostNode(self._member_among(self._nodes, local), is_new=False)
-        bind = self._bind(parse_address(local.member.address))
+        bind = self._bind(local)
         note = host_note(self._mesh, self._name)
         node_process.create(str(note.parent))
         note.write_text(self._python or self._request.python)
@@ -232,15 +238,13 @@ class _Host:
             f"{self._mesh!r}; end that node (meshflow down {self._name}, if up has started it), or use another --mesh"
         )
 
-    def _bind(self, seed: Address) -> str:
+    def _bind(self, local: LocalNode) -> str:
+        seed = parse_address(local.member.address)
         if not is_loopback(str(seed)):
             host = self._session.call(node_process.route_to, seed.host, seed.port)
         elif not is_loopback(host := self.address or seed.host):
             raise loopback_refusal(host)
-        words = self._request.local_words
-        given = words[words.index("--bind") + 1] if "--bind" in words else self._config.settings.mesh.bind
-        port = (given and parse_address(given, 0).port) or (seed.port if seed.port < _FIRST_FREE_PORT else 0)
-        return str(Address(host, 0 if host == seed.host else port))
+        return str(Address(host, 0 if host == seed.host else local.fixed_port))
 
     def _start_node(self, local: LocalNode, bind: str) -> str:
         python, request = self._python or self._install(), self._request
@@ -286,7 +290,7 @@ class _Host:
 def _shared_settings(config: Config, local_words: Sequence[str]) -> dict[str, str]:
     """The variables for the settings that all nodes must have in common. Arguments would show a password."""
     settings = config.settings
-    url = local_words[local_words.index("--store") + 1] if "--store" in local_words else store_url(settings.store)
+    url = option_value([*local_words, *local_options(settings.mesh.name)], "--store") or store_url(settings.store)
     is_shared = is_mongo(url) and not any(name in url for name in ("localhost", "127.0.0.1", "[::1]"))
     variables = {
         "MESHFLOW_STORE__URL": url if is_shared else "",

@@ -17,6 +17,8 @@ from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 
 _ANY = "0.0.0.0"
+_FIRST_FREE_PORT = 32768
+"""The system chooses ports from here on."""
 
 
 class LocalNode(Struct):
@@ -26,6 +28,13 @@ class LocalNode(Struct):
     key_file: Path
     is_new: bool
     """Whether it was started just now."""
+    fixed_port: int = 0
+    """The port that the user has chosen, probably for a firewall; 0: none."""
+
+
+def option_value(words: Sequence[str], option: str) -> str:
+    """The word after this option; empty: it is not there."""
+    return words[words.index(option) + 1] if option in words else ""
 
 
 def local_folder(mesh: str) -> str:
@@ -71,7 +80,7 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
     mesh = config.settings.mesh
     runtime = runtime_folder(mesh.name, os.environ)
     addresses = sorted((entry.address for entry in runtime.peers()), key=is_loopback)
-    asked = words[words.index("--bind") + 1] if "--bind" in words else mesh.bind or toward
+    asked = option_value(words, "--bind") or mesh.bind or toward
     if addresses and is_loopback(addresses[0]) and not (asked and is_loopback(asked)):
         raise loopback_refusal(toward)
     state = state_folder(mesh.name, os.environ)
@@ -80,10 +89,24 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
         key = share_key(runtime, state)
         node_process.create(str(key_note(mesh.name).parent))
         key_note(mesh.name).touch()
-    address = addresses[0] if addresses else _start(mesh.name, local_command(config, words, toward))
+    address = addresses[0] if addresses else _start(mesh.name, local_command(config, words, toward), words)
     with closing(open_mesh(config.settings, address)) as connection:
         connection.connect()
-        return LocalNode({each.address: each for each in connection.living()}[address], key.path, not addresses)
+        member = next((each for each in connection.living() if each.address == address), None)
+    if member is None or member.is_draining:
+        raise UsageError("the node of this host is about to leave; repeat this when it has")
+    return LocalNode(member, key.path, not addresses, _fixed_port(config, words, parse_address(address).port))
+
+
+def local_options(mesh: str) -> list[str]:
+    """The options with which `up` has started the node here."""
+    return [*(node_process.running(local_folder(mesh)) or {}).get("options", ())]
+
+
+def _fixed_port(config: Config, words: Sequence[str], port: int) -> int:
+    mesh = config.settings.mesh
+    bind = option_value([*words, *local_options(mesh.name)], "--bind") or mesh.bind or _ANY
+    return parse_address(bind, 0).port or (port if port < _FIRST_FREE_PORT else 0)
 
 
 def loopback_refusal(toward: str = "") -> UsageError:
@@ -97,10 +120,10 @@ def loopback_refusal(toward: str = "") -> UsageError:
     )
 
 
-def _start(mesh: str, command: list[str]) -> str:
+def _start(mesh: str, command: list[str], words: Sequence[str]) -> str:
     folder = local_folder(mesh)
     try:
-        return node_process.start(folder, mesh, command, {}, "", [])
+        return node_process.start(folder, mesh, command, {}, "", [*words])
     except (RuntimeError, OSError) as problem:
         node_process.stop(folder)
         node_process.remove(folder, mesh)

@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from itertools import chain
 from typing import Any
 
 from meshflow.config.config import Config
@@ -36,14 +37,16 @@ class Teardown:
         self._mesh = config.settings.mesh.name
 
     def stop_hosts(self, hosts: Sequence[str]) -> dict[str, str | MeshflowError]:
-        """What has become of the node of each host. An error says what remains.
+        """What has become of the node of each host, whose user may be left out. An error says what remains.
 
         Raises:
             UsageError: a text is not the name of a host.
         """
         for host in hosts:
             check_host(host)
-        return on_each(hosts, self._stop_host)
+        noted = noted_hosts(self._mesh)
+        meant = [[each for each in noted if host in (each, each.rpartition("@")[2])] or [host] for host in hosts]
+        return on_each(chain(*meant), self._stop_host)
 
     def _stop_host(self, host: str) -> str:
         note = host_note(self._mesh, host)

@@ -224,7 +224,8 @@ class SshSession:
         self._process.wait()
         with self._errors, suppress(OSError), self.writer:
             self._errors.seek(0)
-            lines = self._errors.read().decode(errors="replace").splitlines()
+            lines = self._errors.read().decode(errors="replace").split("\n")
+            lines = [line for line in lines if line.endswith("\r")] or lines  # Those of ssh, without a banner.
             printable = ["".join(filter(str.isprintable, line)).strip() for line in lines]
             self._last_words = "; ".join([*filter(None, printable)][-_ERROR_LINES:])
         self.reader.close()

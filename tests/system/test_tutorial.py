@@ -1,6 +1,7 @@
 """The tutorial, followed from top to bottom: its files are saved, its commands run, and their output is compared.
 
-Each machine is a home folder with a loopback address of its own, and `scp` copies between these folders.
+Each machine is a home folder with a loopback address of its own, and a script in place of `ssh` enters it.
+`test_up.py` uses the real one.
 """
 
 import os
@@ -15,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.machines import node_process
 from tests.patience import PATIENCE_S
 from tests.source_tree import ROOT
 
@@ -22,8 +24,13 @@ pytestmark = pytest.mark.system
 
 BLOCK = re.compile(r"(?:`(\w+\.py)`[^`\n]*:\n\n)?^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 """The file that the sentence before a block names, the language of the block, and its text."""
-COMMAND = re.compile(r"^(lab\d)\$ (.*)\n((?:(?!lab\d\$ ).*\n)*)", re.MULTILINE)
-SCP = 'scp() { cp "$1" "$2" "$HOME/../${3%:}/"; }'
+COMMAND = re.compile(r"^(lab\d|laptop)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", re.MULTILINE)
+SSH = """#!/bin/sh
+[ "$1" = -G ] && exit
+while [ "$1" != -- ]; do shift; done
+cd "$HOME/../$2" && HOME=$PWD TMPDIR=$PWD SHELL=sh SSH_CONNECTION="127.0.26.1 1 127.0.26.${2#lab} 22" exec "$3"
+"""
+UP = ".local/state/meshflow/default/up"
 RUN_FAILED = 3
 
 
@@ -33,8 +40,10 @@ class Lab:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.nodes: dict[str, subprocess.Popen[str]] = {}
-        for machine in ("lab1", "lab2", "lab3"):
+        for machine in ("lab1", "lab2", "lab3", "laptop"):
             self.folder(machine).mkdir(parents=True)
+        (root / "ssh").write_text(SSH)
+        (root / "ssh").chmod(0o700)
 
     def folder(self, machine: str) -> Path:
         return self.root / machine / "aluminium"
@@ -44,10 +53,10 @@ class Lab:
         environment = {
             **{name: value for name, value in os.environ.items() if not name.startswith(("MESHFLOW_", "XDG_"))},
             **{"HOME": home, "TMPDIR": home, "PYTHONPATH": str(ROOT)},
-            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+            "PATH": os.pathsep.join([str(self.root), str(Path(sys.executable).parent), os.environ["PATH"]]),
         }
         return subprocess.Popen(
-            ["bash", "-c", f"{SCP}; {command}"],
+            ["bash", "-c", command],
             cwd=self.folder(machine),
             env=environment,
             stdin=subprocess.DEVNULL,
@@ -67,8 +76,7 @@ class Lab:
         return process.returncode, output
 
     def start_node(self, machine: str, command: str) -> str:
-        """The output until the node is ready. An earlier node of this machine has been told to stop."""
-        self.wait_for_node(machine)
+        """The output until the node is ready."""
         node = self.nodes[machine] = self.start(machine, f"exec {command}")
         assert node.stdout is not None
         output = ""
@@ -92,6 +100,8 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     for node in lab.nodes.values():
         with node, suppress(ProcessLookupError):
             os.killpg(node.pid, signal.SIGKILL)
+    for folder in lab.root.glob(f"*/{UP}/nodes/*"):
+        node_process.stop(str(folder))
 
 
 def on_loopback(text: str) -> str:
@@ -129,7 +139,8 @@ def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
                 else:
                     code, output = lab.run(machine, command)
                     assert code == (RUN_FAILED if "expansion failed" in shown else 0), f"{command}\n{output}"
+                if command.startswith("meshflow stop "):
+                    lab.wait_for_node(machine)
                 assert fits(shown, output), f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
-    assert list(lab.nodes) == ["lab1", "lab2", "lab3"]
-    for machine in list(lab.nodes):
-        lab.wait_for_node(machine)
+    assert not lab.nodes
+    assert not list(lab.root.glob(f"*/{UP}"))

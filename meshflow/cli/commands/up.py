@@ -88,6 +88,7 @@ def up(
     the hosts use the port of --bind too. Repeating the command starts only what is missing.
     """
     from meshflow.machines.hosts import Request, planned_commands, start_hosts
+    from meshflow.machines.local_node import local_options
 
     if (python or install) and not hosts:
         raise click.UsageError("--python and --install are for other hosts; name them: meshflow up lab2 lab3")
@@ -102,8 +103,8 @@ def up(
         click.echo(hide_passwords("\n".join(planned_commands(config, request))))
         return
     local, nodes = start_hosts(config, request, hint)
-    if local is not None and not local.is_new and here and not hosts:
-        hint("warning: the node here keeps its options; to change them, stop it first")
+    if local is not None and not local.is_new and here and here != local_options(config.settings.mesh.name):
+        hint(f"warning: the node here keeps its options; to change them, first: meshflow stop {local.member.name}")
     rows = {"here": _row(local.member, local.is_new)} if local else {}
     results = {
         host: each if isinstance(each, MeshflowError) else _row(each.member, each.is_new)
