@@ -49,8 +49,9 @@ from meshflow.sources.state import settings
 FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder in which tasks start, if it is not that of their node."""
 
-_SETTINGS: Any = 0
-"""The key of the settings of libraries in a bundle."""
+_SETTINGS: Any = b"mf:sets."
+"""The key of the settings of libraries in a bundle. Owners look for it, because nodes of 0.1.0 would ignore them
+(`core/run/old_nodes.py`). In stores of formats 2 to 5, it may be 0."""
 
 _FINGERPRINTS: Any = 1
 """The key in a bundle for the fingerprints of its tasks with `cache`."""
@@ -141,7 +142,7 @@ class Bundle:
         self._instances: dict[str, bytes] = instances
         self._last_code: Sequence[object] = ()
         self._environment: Any = self._tasks.pop("", {})
-        self._settings: Any = self._tasks.pop(_SETTINGS, {})
+        self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})
         self._folder = self._environment.pop(FOLDER, "")
         self._origin = None if origin is None else Origin(*origin)
         self._active: ActiveSnapshot | None = None

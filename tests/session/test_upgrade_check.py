@@ -7,7 +7,9 @@ import pytest
 from meshflow import task, workflow
 from meshflow.core.run.old_nodes import LaterTasks
 from meshflow.errors import UsageError
+from meshflow.packing.bundles import pack_tasks
 from meshflow.packing.submission import pack_dag
+from meshflow.protocol.structs import replace
 from meshflow.session.runs.upgrade_check import check_nodes
 from meshflow.tasks import ShellTask
 from meshflow.version import BUILD
@@ -52,6 +54,14 @@ def test_new_feature_is_refused_if_a_queue_has_only_old_nodes(function, queue):
     with pytest.raises(UsageError, match=f"all nodes for the queue '{queue}' have this version; upgrade bob"):
         check(function, [OLD, member(ANN, build=BUILD, queues=others)])
     check(function, [OLD, member(ANN, build=BUILD)])
+
+
+@pytest.mark.parametrize("settings", [{}, {"numpy.errors": b"raise"}])
+def test_a_task_with_settings_of_libraries_avoids_old_nodes_which_would_ignore_them(settings):
+    (digest,), payloads = pack_tasks([ShellTask("step", "true")], library_settings=settings)
+    (dag,) = check(lambda: give(), [member(ANN, build=BUILD)]).dags.values()
+    later = LaterTasks(replace(dag, payloads=dict.fromkeys(dag.payloads, b"") | payloads))
+    assert (digest in later.with_settings, later.is_empty, later.kinds) == (bool(settings), not settings, [])
 
 
 def test_keep_going_is_refused_beside_any_old_node():

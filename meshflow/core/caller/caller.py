@@ -28,6 +28,7 @@ from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.run.needs import MAX_RAISES, memory_advice, with_more_memory
+from meshflow.core.run.old_nodes import for_calls
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
@@ -240,7 +241,7 @@ class Caller:
         alive = {member.id: None for member in members}
         self._members = members
         self._sharing = {member.id: None for member in members if member.build >= SINCE_BUILD}
-        self._waiting.set_members(members, self.lease_supply.is_local)
+        self._waiting.set_members(for_calls(members), self.lease_supply.is_local)
         for node in self._active.nodes:
             if node not in alive:
                 for number, _ in self._active.at(node):

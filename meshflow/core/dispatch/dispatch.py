@@ -196,6 +196,10 @@ class Dispatcher:
             serving = self._serving.get(name, ())
             line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
 
+    def is_served(self, queue: str) -> bool:
+        """Whether a node takes jobs of this queue."""
+        return queue in self._serving
+
     def slots(self, member: NodeId) -> int:
         """The number of tasks that a node runs at the same time."""
         return self._slots.get(member, 1)

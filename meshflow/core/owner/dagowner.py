@@ -202,7 +202,9 @@ class DagOwner:
         return self._later
 
     def _needs_later_node(self, task: int) -> bool:
-        return self.fold.streams(task) or self.fold.tasks.shapes[task] in self._later_tasks
+        spec, later = self.fold.tasks.shapes[task], self._later_tasks
+        is_better = spec.payload in later.with_settings and self._dispatcher.is_served(streaming(spec.queue))
+        return is_better or self.fold.streams(task) or spec in later
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -246,7 +248,7 @@ class DagOwner:
         large for a message."""
         jobs: list[DagJob] = []
         build = self._dispatcher.build(to)
-        knows_chains = build >= STREAMING_BUILD or (build >= chains.SINCE_BUILD and not self._later_tasks.kinds)
+        knows_chains = build >= STREAMING_BUILD or (build >= chains.SINCE_BUILD and self._later_tasks.is_empty)
         for job, parent_inputs, waits in self._jobs.make(
             tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains
         ):
