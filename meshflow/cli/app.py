@@ -64,6 +64,8 @@ COMMANDS = {
     "config": Entry("configuration:config", "Show settings; write a settings file or the examples.", SETUP),
     "key": Entry("key:key", "Show the key of the mesh, share it with other hosts, or change it.", SETUP),
     "store": Entry("store:store", "Back up the store with all runs, or keep it on three hosts.", SETUP),
+    "deploy": Entry("deploy:deploy", "Print a file that starts nodes with systemd, Kubernetes or Slurm.", SETUP),
+    "doctor": Entry("doctor:doctor", "Check ports, versions, clocks, disks and shared folders of the hosts.", SETUP),
     "version": Entry("about:version", "Show the version.", SETUP),
     "help": Entry("about:help_", "Help on a command, or on exit-codes, json or refs.", SETUP),
     "chaos": Entry("chaos:chaos", "Cause failures in a test mesh, and check that no run is lost.", SETUP),

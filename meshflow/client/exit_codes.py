@@ -18,6 +18,7 @@ class ExitCode(IntEnum):
     CANCELLED = 7
     INVALID = 8
     DENIED = 9
+    FINDINGS = 11
     INTERRUPTED = 130
 
 
@@ -32,6 +33,7 @@ MEANINGS = {
     ExitCode.CANCELLED: "with `--wait` or `--follow`: the run was stopped or cancelled",
     ExitCode.INVALID: "a workflow that cannot be run: import error, cycle, missing or wrong parameter",
     ExitCode.DENIED: "wrong or missing mesh key",
+    ExitCode.FINDINGS: "`doctor` has found something wrong",
     ExitCode.INTERRUPTED: "interrupted with Ctrl-C (143: ended by SIGTERM)",
 }
 

@@ -20,9 +20,10 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
 from meshflow.core.node import Node
 from meshflow.event_log import log_event, log_problem
-from meshflow.ids import SCHEDULES, is_calls, workflow_of
+from meshflow.ids import SCHEDULES, NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
+from meshflow.node.inspectors import Inspectors
 from meshflow.node.key_manager import KeyManager
 from meshflow.node.share import Share
 from meshflow.node.timer import LATE_S, Timer
@@ -48,10 +49,11 @@ from meshflow.protocol.effects import (
     Start,
 )
 from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
+from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES
-from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Output, Returned
+from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
     NOTEBOOKS,
@@ -125,6 +127,7 @@ class NodeLoop:
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
         self._cache = ResultCache(self._storage, self._supervisor)
+        self._inspectors = Inspectors(self._send_now)
         self._timer = Timer(loop, self._on_timer)
         self._is_turn_due, self._is_closing, self._poll_at = False, False, 0.0
         self._is_closed = False
@@ -188,6 +191,7 @@ class NodeLoop:
         self._timer.cancel()
         self._loop.remove_reader(self.transport.fileno())
         self._blobs.exchange.close()
+        self._inspectors.close()
         self._submit_asks()
         self._storage.close(grace_s)
         self.keys.close()
@@ -262,6 +266,9 @@ class NodeLoop:
             if isinstance(message, AskBlob | BlobAt):
                 self._blobs.exchange.handle(sender, message)
                 continue
+            if isinstance(message, AskInspection):
+                self._inspectors.handle(sender, message)
+                continue
             effects = self.node.handle(sender, message, now)
             needs_turn |= not (isinstance(message, MembershipMessage) and all(type(each) is Send for each in effects))
             self._perform(effects)
@@ -272,6 +279,10 @@ class NodeLoop:
         for problem in self.transport.problems():
             log_problem(f"{problem.where}: {problem.error}")
         return needs_turn or has_lost_any
+
+    def _send_now(self, to: NodeId, message: Message) -> None:
+        self.transport.send(to, message)
+        self._wake()
 
     # --- effects ---
 

@@ -19,6 +19,7 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
+from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.job_encoding import read_jobs
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
@@ -357,6 +358,8 @@ Message = (
     | AskKeys
     | UseKeys
     | KeysHeld
+    | AskInspection
+    | Inspected
     | BlobsDone
     | BlobsWanted
     | BlobsKept

@@ -4,15 +4,24 @@ works only within one host.
 SQLite does not notice if two hosts use one file on a network file system, and the file is then damaged. So on such a
 file system, the first host marks a file as its own, with a link beside it: `store.sqlite.host -> lab-a`. Another host
 that shares the folder puts its embedded store beside it, and cannot open any file that belongs to a different host.
+
+If a batch job makes the mark, it names the job too: `node7 cluster:4711:0`. Another host takes such a file over when
+Slurm says that all its jobs have ended. A process outside of a job makes the mark permanent, because nobody can tell
+when it ends. The embedded store is never taken over.
 """
 
 import ctypes
 import os
 import socket
+import time
 from functools import cache
 from pathlib import Path
 
 from meshflow.errors import StoreError, StoreUnavailable
+from meshflow.store.batch_jobs import has_ended, own_job
+
+_TRY_COUNT, _PAUSE_S = 20, 0.05
+"""For a mark that another process is replacing."""
 
 _NETWORK = {
     0x6969: "NFS",
@@ -38,6 +47,9 @@ _NETWORK = {
     0x7C7C6673: "a shared folder of Parallels",
 }
 """The names of network file systems, by the number that statfs(2) returns as `f_type`."""
+
+_MEMORY = (0x01021994, 0x858458F6)
+"""tmpfs and ramfs."""
 
 _FUSE = 0x65735546
 _NETWORK_FUSE = (
@@ -66,11 +78,18 @@ def network_file_system(folder: Path) -> str:
     host."""
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent
-    answer = (ctypes.c_long * 64)()  # This is larger than any `struct statfs`, which begins with `f_type`.
-    if ctypes.CDLL(None).statfs(os.fsencode(folder), answer):
-        return ""
-    kind = answer[0] & 0xFFFFFFFF
+    kind = _file_system(folder)
     return _network_fuse(folder) if kind == _FUSE else _NETWORK.get(kind, "")
+
+
+def is_in_memory(folder: Path) -> bool:
+    """Whether the files of an existing folder take memory."""
+    return _file_system(folder) in _MEMORY
+
+
+def _file_system(folder: Path) -> int:
+    answer = (ctypes.c_long * 64)()  # This is larger than any `struct statfs`, which begins with `f_type`.
+    return 0 if ctypes.CDLL(None).statfs(os.fsencode(folder), answer) else int(answer[0] & 0xFFFFFFFF)
 
 
 def _network_fuse(folder: Path) -> str:
@@ -90,14 +109,50 @@ def _hostname() -> str:
     return socket.gethostname()
 
 
-def _owner(path: Path) -> str:
-    """The host that the file belongs to. If no other host has claimed it, this host claims it."""
+def _mark(path: Path, own: str) -> str:
+    """The mark of the file. If it has none, it gets `own`."""
     link = path.with_name(path.name + ".host")
     try:
-        link.symlink_to(_hostname())
+        link.symlink_to(own)
     except FileExistsError:
         return os.readlink(link)
-    return _hostname()
+    return own
+
+
+def _owner(path: Path) -> str:
+    """The host that the file belongs to. If no other host has claimed it, this host claims it."""
+    return _mark(path, _hostname()).partition(" ")[0]
+
+
+def _claim(path: Path) -> str:
+    """Mark the file for this host and job, if the mark allows it. Returns the mark that it has then."""
+    job = own_job()
+    for _ in range(_TRY_COUNT):
+        mark = _mark(path, f"{_hostname()} {job}".strip())
+        host, *jobs = mark.split(" ")
+        if not jobs or (host == _hostname() and job in jobs):
+            return mark
+        running = [each for each in jobs if not has_ended(each)]
+        if running and host != _hostname():
+            return mark
+        if _replace_mark(path, mark, new := " ".join([_hostname(), *running, job]) if job else _hostname()):
+            return new
+        time.sleep(_PAUSE_S)
+    raise StoreUnavailable(f"the store {path} is being taken over; if this lasts, remove {path}.host.next")
+
+
+def _replace_mark(path: Path, old: str, new: str) -> bool:
+    """Only one process at a time can have the next link. False: another one has it, or was earlier."""
+    link, following = path.with_name(path.name + ".host"), path.with_name(path.name + ".host.next")
+    try:
+        following.symlink_to(new)
+    except FileExistsError:
+        return False
+    if os.readlink(link) != old:
+        following.unlink()
+        return False
+    following.replace(link)
+    return True
 
 
 def own_file(path: Path) -> Path:
@@ -122,12 +177,18 @@ def check_host(path: Path) -> None:
     if not kind:
         return
     try:
-        owner = _owner(path)
+        owner, *jobs = _claim(path).split(" ")
     except OSError as problem:
         raise StoreUnavailable(
             f"the store {path} is on {kind}, and it cannot be noted which host uses it ({problem}); "
             "put it on a local disk"
         ) from problem
+    if owner != _hostname() and jobs:
+        raise StoreError(
+            f"the store {path} is on {kind} and belongs to job {jobs[-1].partition(':')[2].partition(':')[0]} on host "
+            f"{owner}, and Slurm does not say that this has ended; wait for its end, or connect to its mesh "
+            f"(--connect); if it has ended, remove {path}.host"
+        )
     if owner != _hostname():
         raise StoreError(
             f"the store {path} is on {kind} and belongs to host {owner}; two hosts would damage it; "

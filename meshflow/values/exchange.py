@@ -20,8 +20,9 @@ from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.inspection_messages import TEST_VALUE
 from meshflow.protocol.structs import Struct
-from meshflow.system.memory_file import MemoryFile
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover, transfer
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
 
@@ -201,6 +202,9 @@ class Exchange:
         memory_file = self._node.find(ask.key)
         if memory_file is not None:
             self._serve(sender, ask, memory_file)
+        elif ask.key == TEST_VALUE:
+            with suppress(OSError):  # No descriptor is left.
+                self._offer(sender, ask, write_memory_file([b"."]))
         elif ask.is_for_store and (not ask.is_offered or self._is_waiting_for_store(ask.key)):
             self._node.send(sender, BlobAt(ask.number))
         else:

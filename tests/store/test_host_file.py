@@ -85,3 +85,52 @@ def test_too_old_sqlite_raises_with_required_version(tmp_path: Path, monkeypatch
 def test_upserts_name_their_conflict_target(module) -> None:
     """SQLite before 3.35, as many systems have it, takes no `ON CONFLICT DO UPDATE`."""
     assert not re.search(r"ON CONFLICT\W+DO UPDATE", Path(module.__file__).read_text("utf-8"))
+
+
+@pytest.fixture
+def in_job(on_host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """`in_job(host, job)` opens the store there. Slurm's answer for a job is in the file with its number."""
+    for name, text in {
+        "scontrol": "echo 'ClusterName             = lab'",
+        "squeue": f'for last; do :; done; cat "{tmp_path}/${{last#--jobs=}}" || {{ echo Invalid job id >&2; exit 1; }}',
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+
+    def open_in(host: str, job: str = "", restarts: int = 0, cluster: str = "lab") -> str:
+        on_host(host)
+        variables = {"SLURM_JOB_ID": job, "SLURM_RESTART_COUNT": str(restarts), "SLURM_CLUSTER_NAME": cluster}
+        for name, value in (variables | {"SLURMD_NODENAME": host}).items():
+            monkeypatch.setenv(name, value)
+        host_file.check_host(tmp_path / "batch.sqlite")
+        return (tmp_path / "batch.sqlite.host").readlink().name
+
+    return open_in
+
+
+def test_next_job_takes_the_store_over_when_all_earlier_ones_have_ended(tmp_path: Path, in_job) -> None:
+    (tmp_path / "1").write_text("COMPLETING")
+    assert in_job("a", "1") == "a lab:1:0"
+    assert in_job("a", "2") == "a lab:1:0 lab:2:0"
+    with pytest.raises(StoreError, match="on host a, and Slurm does not say that this has ended"):
+        in_job("b", "3")
+    (tmp_path / "1").write_text("TIMEOUT")
+    assert in_job("b", "3") == "b lab:3:0"
+    assert not (tmp_path / "batch.sqlite.host.next").is_symlink()
+
+
+def test_requeued_job_takes_its_store_along_but_its_second_host_does_not(in_job) -> None:
+    in_job("a", "1")
+    with pytest.raises(StoreError, match="job 1 on host a"):
+        in_job("b", "1")
+    assert in_job("b", "1", restarts=1) == "b lab:1:1"
+
+
+def test_store_of_another_cluster_or_of_a_node_outside_jobs_is_never_taken_over(in_job) -> None:
+    in_job("a", "1", cluster="other")
+    with pytest.raises(StoreError, match="job 1 on host a"):
+        in_job("b", "2")
+    assert (in_job("a"), in_job("a", "3")) == ("a", "a")
+    with pytest.raises(StoreError, match="belongs to host a"):
+        in_job("b", "4")

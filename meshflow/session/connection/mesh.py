@@ -191,6 +191,14 @@ class Mesh:
         mesh._names |= self._names
         return mesh
 
+    def dial(self, address: str) -> Link:
+        """A link of the caller's own to one node. Any thread may call this."""
+        return self._dial(address)
+
+    def addresses(self) -> Sequence[str]:
+        """The addresses at which this client looks for its first node."""
+        return self._addresses()
+
     def living(self) -> tuple[Member, ...]:
         """The members that are not known to be gone, according to the latest messages."""
         return tuple(

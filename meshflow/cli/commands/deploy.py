@@ -1,0 +1,115 @@
+"""`meshflow deploy`: prints the file with which systemd, Kubernetes or Slurm starts nodes."""
+
+import os
+import pwd
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from meshflow.cli.arguments import duration
+from meshflow.cli.base import SETTINGS, Command, hint, load_config
+from meshflow.cli.node_options import node_options, typed_options
+
+if TYPE_CHECKING:
+    from meshflow.config.config import Config
+    from meshflow.machines.deploy.launch import Launch, Options
+
+_NOT_PASSED = ("--until-eof", "--connect")
+
+
+def _typed(given: dict[str, Any]) -> "Options":
+    """The options, after the checks that a node would make only when it starts."""
+    from meshflow.network.address import parse_address
+    from meshflow.network.private import PrivateFolder
+
+    PrivateFolder(Path(), given["mesh"] or "default", "")
+    for text, default_port in (*((each, None) for each in given["join"]), (given["bind"], 0), (given["advertise"], 0)):
+        if text is not None:
+            parse_address(text, default_port)
+    if given["idle_s"] and not given["lifetime_s"]:
+        raise click.UsageError("--idle is for nodes with a --lifetime")
+    return tuple(typed_options(click.get_current_context(), given))
+
+
+def _launch_here(config: "Config", given: dict[str, Any], **variables: str) -> "Launch":
+    """A node on a host that has the files and the Python of this command."""
+    from meshflow.machines.deploy.launch import Launch
+    from meshflow.store.open import is_mongo, sqlite_path
+
+    if given["key_file"]:
+        given["key_file"] = os.path.abspath(given["key_file"])
+    if (store := given["store"]) and not is_mongo(store) and store not in ("embedded", "memory:"):
+        given["store"] = str(sqlite_path(store, None))
+    file = () if config.path is None else (("--config", str(config.path.absolute())),)
+    return Launch((*_typed(given), *file), variables=tuple(variables.items()))
+
+
+@click.group("deploy", context_settings=SETTINGS)
+def deploy() -> None:
+    """Print the file with which another system starts nodes. Nothing is changed, and the key is never printed."""
+
+
+@deploy.command("systemd", cls=Command, params=node_options(_NOT_PASSED))
+@click.option("--user", "is_for_user", is_flag=True, help="For `systemctl --user`, which needs no root.")
+def systemd(is_for_user: bool, **given: Any) -> None:
+    """Print a unit that runs a node as this user, with this Python, in this folder. It takes the options of `node`."""
+    from meshflow.machines.deploy.launch import inherited_variables
+    from meshflow.machines.deploy.systemd import unit
+    from meshflow.network.private import runtime_location, state_location
+
+    # A service has other variables than a shell, and commands must find its folders.
+    runtime, state = (str(locate("default", os.environ).base) for locate in (runtime_location, state_location))
+    inherited, secret = inherited_variables()
+    for name in secret:
+        hint(f"note: {name} is secret, and was left out; put it into the settings file")
+    launch = _launch_here(
+        load_config(), given, **inherited | {"MESHFLOW_RUNTIME_DIR": runtime, "MESHFLOW_STATE_DIR": state}
+    )
+    try:
+        user = pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:
+        user = str(os.getuid())
+    click.echo(unit(launch, Path.cwd(), user, is_for_user=is_for_user), nl=False)
+
+
+@deploy.command("kubernetes", cls=Command, params=node_options(_NOT_PASSED))
+@click.option("--image", default="localhost/meshflow", show_default=True, metavar="IMAGE", help="Image of the nodes.")
+@click.option("--replicas", type=click.IntRange(min=1), default=3, show_default=True, metavar="N", help="Pods.")
+@click.option("--secret", default="", metavar="NAME", help="The Secret with mesh.key.  [default: NAME-key]")
+@click.option("--storage", default="10GB", show_default=True, metavar="SIZE", help="Size of the state of each pod.")
+def kubernetes(image: str, replicas: int, secret: str, storage: str, **given: Any) -> None:
+    """Print a StatefulSet of nodes and its headless Service. It takes the options of `node`; --name names both."""
+    from meshflow.config.amounts import memory_bytes
+    from meshflow.machines.deploy.kubernetes import manifest
+    from meshflow.machines.deploy.launch import Launch
+
+    try:
+        storage_bytes = memory_bytes(storage)
+    except ValueError as problem:
+        raise click.BadParameter(f"it is {storage!r}, {problem}", param_hint="--storage") from None
+    config = click.get_current_context().ensure_object(dict).get("config")
+    launch = Launch((*_typed(given), *([("--config", config)] if config else [])))
+    click.echo(manifest(launch, image, replicas, secret, storage_bytes), nl=False)
+
+
+@deploy.command("slurm", cls=Command, params=node_options(_NOT_PASSED))
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Hosts.")
+@click.option(
+    "--time", "time_s", default="1h", show_default=True, metavar="TIME", callback=duration, help="Time limit."
+)
+def slurm(command: tuple[str, ...], nodes: int, time_s: float, **given: Any) -> None:
+    """Print a script for sbatch that runs a whole mesh in one job, until COMMAND ends or the time is over.
+
+    It takes the options of `node`. The next job takes the store over, and continues the runs that are open.
+    """
+    from meshflow.config.config import store_url
+    from meshflow.machines.deploy.slurm import script
+    from meshflow.network.private import state_location
+
+    state = state_location("default", os.environ).base
+    config = load_config()
+    click.echo(
+        script(_launch_here(config, given), state, store_url(config.settings.store), nodes, time_s, command), nl=False
+    )

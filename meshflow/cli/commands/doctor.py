@@ -1,0 +1,55 @@
+"""`meshflow doctor`: tries what people get wrong with several hosts."""
+
+import click
+
+from meshflow.cli.base import command, echo, load_config, mesh_options, output_option
+from meshflow.cli.output import one_line, print_json
+from meshflow.client.documents import document, listing
+from meshflow.client.exit_codes import ExitCode
+
+
+@command("doctor")
+@click.argument("hosts", nargs=-1, metavar="[HOST]...")
+@click.option("--folder", "folders", multiple=True, metavar="PATH", help="A folder that all hosts should share.")
+@click.option("--python", default="", metavar="PATH", help="The Python of the HOSTs.  [default: as for `up`]")
+@click.option(
+    "--sample", type=click.IntRange(min=1), default=16, show_default=True, metavar="N", help="Nodes to check."
+)
+@output_option
+@mesh_options
+@click.pass_context
+def doctor(
+    ctx: click.Context, /, hosts: tuple[str, ...], folders: tuple[str, ...], python: str, sample: int, output: str
+) -> None:
+    """Check ports, addresses, versions, clocks, disks, shared folders and GPUs, and say what helps.
+
+    This checks the nodes of the mesh, or this host if there is no mesh, and the named HOSTs over ssh. The exit code is
+    11 if something is wrong.
+    """
+    from meshflow.core.findings import listed
+    from meshflow.machines.doctor.checkup import Checkup
+
+    settings = load_config().settings
+    report = Checkup(settings, hosts, folders, sample, python).run()
+    if output == "json":
+        found = (document("finding", None, code=f.code, text=f.text, remedy=f.remedy) for f in report.findings)
+        print_json(
+            document(
+                "doctor",
+                settings.mesh.name,
+                has_mesh=report.has_mesh,
+                checked=report.checked,
+                unchecked=[{"name": name, "reason": reason} for name, reason in report.unchecked],
+                findings=listing("findings", found),
+            )
+        )
+    else:
+        for each in report.findings:
+            echo(click.style("! ", fg="yellow") + one_line(each.text))
+            echo(f"  to fix: {one_line(each.remedy)}")
+        for name, reason in report.unchecked:
+            echo(one_line(f"? not checked: {name}: {reason}"))
+        count = len(report.findings)
+        checked = listed(report.checked or ["nothing"]) + ("" if report.has_mesh else ", without a mesh")
+        echo(one_line(f"checked {checked}: {count or 'no'} finding{'' if count == 1 else 's'}"))
+    ctx.exit(ExitCode.FINDINGS if report.findings else ExitCode.OK)

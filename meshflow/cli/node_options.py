@@ -1,0 +1,38 @@
+"""The options of `meshflow node`, for commands that pass them on."""
+
+import copy
+from collections.abc import Collection, Mapping
+from typing import Any
+
+import click
+
+from meshflow.cli.commands.node import node
+
+
+def node_options(without: Collection[str]) -> list[click.Option]:
+    """Copies that are checked in the same way, but keep their texts."""
+
+    def keeping_text(option: click.Option) -> click.Option:
+        def check(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+            if option.callback is not None:
+                option.callback(ctx, parameter, value)
+            return value
+
+        kept = copy.copy(option)
+        kept.callback = check
+        return kept
+
+    return [
+        keeping_text(each) for each in node.params if isinstance(each, click.Option) and each.opts[-1] not in without
+    ]
+
+
+def typed_options(ctx: click.Context, given: Mapping[str, Any]) -> list[tuple[str, str | None]]:
+    """The long name and the value of each option in `given` that was typed. A flag has None."""
+    typed: list[tuple[str, str | None]] = []
+    for option in ctx.command.params:
+        name = option.name or ""
+        if name in given and ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            values = given[name] if option.multiple else [given[name]]
+            typed += [(option.opts[-1], None if each is True else str(each)) for each in values]
+    return typed

@@ -1,0 +1,362 @@
+"""Judges what `meshflow doctor` has seen. Each finding has one remedy, and one cause gives one finding."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from shlex import join, quote
+from typing import TypeVar
+
+from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Port, Software
+from meshflow.protocol.member import Member, Status
+from meshflow.protocol.resources import GPUS, amounts_of, lacking, size_text, total_of
+from meshflow.protocol.structs import Struct
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+MAX_SKEW_S = 5.0
+MIN_FREE_BYTES = 1 << 30
+
+_LISTED_COUNT = 5
+_INSTALLERS = ("pip", "setuptools", "wheel", "uv", "meshflow-mesh")
+"""Their versions do not matter to tasks, or are compared by themselves."""
+
+
+class Finding(Struct):
+    """Something that is wrong, and what helps."""
+
+    code: str
+    """A stable code, for scripts."""
+    text: str
+    remedy: str
+
+
+class Use(Struct):
+    """A folder or a module that tasks of a workflow have used."""
+
+    workflow: str
+    queue: str
+    needs: str = ""
+    folder: str = ""
+    module: str = ""
+
+
+class Site(Struct, frozen=False):
+    """A node, a host without one, or the command itself; and what is known of it."""
+
+    id: str
+    name: str
+    """For people: `node a`, `host lab2`."""
+    member: Member | None = None
+    is_client: bool = False
+    """Whether it runs no node, and never will."""
+    version: str = ""
+    """That of MeshFlow; empty: unknown."""
+    software: Software | None = None
+    clock: tuple[float, float] | None = None
+    """How far its clock is ahead of that of the command, at least and at most."""
+    facts: Facts | None = None
+    contacts: Contacts | None = None
+    failures: tuple[Failure, ...] = ()
+    """Its connections to others."""
+    unchecked: str = ""
+    """Why it was not checked whole."""
+
+    @property
+    def host(self) -> str:
+        """The name of its host, if this is known."""
+        return self.member.host if self.member else self.facts.host if self.facts else ""
+
+    @property
+    def address(self) -> str:
+        """Where the others should reach it; empty: nowhere."""
+        return self.member.address if self.member else self.facts.address if self.facts else ""
+
+    @property
+    def runs_tasks(self) -> bool:
+        """Whether it does, or a node with the default queues would."""
+        return not self.is_client and (not self.member or any(q not in ("workflow", "dag") for q in self.member.queues))
+
+    def could_run(self, use: Use) -> bool:
+        """Whether it may get the tasks that have had this use."""
+        if self.member is None:
+            return not self.is_client and use.queue == "task" and not amounts_of(use.needs).get(GPUS)
+        return use.queue in self.member.queues and not lacking(amounts_of(use.needs), total_of(self.member))
+
+
+def is_loopback(address: str) -> bool:
+    """Whether this address of a member means another host on each host."""
+    return address.startswith(("tcp://127.", "tcp://[::1]:", "tcp://localhost:"))
+
+
+def sample(members: Sequence[Member], count: int) -> list[Member]:
+    """The members to check, from a shuffled list: suspects and the hosts of the store first, and one node of each host
+    before the second one of any."""
+    ranks: dict[str, tuple[int, bool, bool]] = {}
+    seen: Counter[str] = Counter()
+    for each in members:
+        keeps_store = each.replica is not None or (each.has_store and each.store.startswith("sqlite"))
+        ranks[each.id] = seen[each.host], each.status is Status.ALIVE, not keeps_store
+        seen[each.host] += 1
+    return sorted(members, key=lambda each: ranks[each.id])[:count]
+
+
+def is_expected(member: Member, living: Sequence[Member]) -> bool:
+    """Whether a member should answer. A dead one need not if it was a guest, or if its host has a new node at the same
+    address or with the same name. Default names end with the process id."""
+    if member.status is not Status.DEAD:
+        return member.status is not Status.LEFT
+    stem = member.name.removesuffix(str(member.pid))
+    near = [each for each in living if each.host == member.host]
+    is_replaced = any(each.address == member.address or each.name.removesuffix(str(each.pid)) == stem for each in near)
+    return not member.is_guest and not is_replaced
+
+
+def judge(sites: Sequence[Site], folders: Sequence[str] = (), uses: Sequence[Use] = ()) -> list[Finding]:
+    """All findings. `folders` should be the same at all sites that run tasks."""
+    found = [*_connections(sites), *_versions(sites), *_packages(sites), *_modules(sites, uses), *_clocks(sites)]
+    found += [each for site in sites for each in (*_disks(site), *_gpus(site))]
+    for folder in dict.fromkeys([*folders, *(use.folder for use in uses if use.folder)]):
+        found += _folder(folder, [site for site in sites if folder in folders_of(site, folders, uses)])
+    return list(dict.fromkeys(found))
+
+
+def folders_of(site: Site, folders: Sequence[str], uses: Sequence[Use]) -> tuple[str, ...]:
+    """The folders that a site should share with others."""
+    used = [use.folder for use in uses if use.folder and site.could_run(use)]
+    return tuple(dict.fromkeys([*(() if site.is_client else folders), *used]))
+
+
+def unmarked_folders(sites: Sequence[Site]) -> list[str]:
+    """The folders that several sites read and none may write, so that it is unknown whether they are shared."""
+    states = _grouped((path, each) for site in sites if site.facts for path, each in site.facts.folders.items())
+    return [path for path, each in states.items() if len(each) > 1 and not any(e.mark or e.problem for e in each)]
+
+
+def _grouped(pairs: Iterable[tuple[K, V]]) -> dict[K, list[V]]:
+    groups: dict[K, list[V]] = {}
+    for key, value in pairs:
+        groups.setdefault(key, []).append(value)
+    return groups
+
+
+def listed(names: Iterable[str]) -> str:
+    """Some names for a sentence."""
+    *first, last = dict.fromkeys(names)
+    if len(first) > _LISTED_COUNT:
+        first, last = first[:_LISTED_COUNT], f"{len(first) + 1 - _LISTED_COUNT} more"
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def _names(sites: Iterable[Site]) -> str:
+    return listed(site.name for site in sites)
+
+
+# --- connections ---
+
+
+def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
+    for target in sites:
+        failed = [(each, site) for site in sites for each in site.failures if each.target == target.id]
+        # If the node's own port fails too, the cause is most likely the same.
+        blocked = [site.id for each, site in failed if each.port is Port.NODE]
+        failed = [(each, site) for each, site in failed if each.port is Port.NODE or site.id not in blocked]
+        # Hosts without a node do not try such an address. Containers with other names may share their loopback.
+        abroad = [site for site in sites if site.id in blocked or not (site.member or site.is_client)]
+        abroad = [site for site in abroad if site.host not in ("", target.host)]
+        if abroad and is_loopback(target.address):
+            yield Finding(
+                "loopback_address",
+                f"{target.name} on {target.host} announces {_plain(target.address)}, which {_names(abroad)} cannot use",
+                f"start it with an address of {target.host} that other hosts reach: --bind ADDRESS, and no --advertise",
+            )
+            continue
+        for pairs in _grouped(((each.port, each.cause), (each, site)) for each, site in failed).values():
+            yield _failed_connection(target, pairs[0][0], _names(site for _, site in pairs))
+
+
+def _failed_connection(target: Site, failure: Failure, sources: str) -> Finding:
+    name, host, address, member = target.name, target.host, _plain(target.address), target.member
+    place, _, port = address.rpartition(":")
+    other_address = f"start {name} with an address of {host} that all hosts reach: --bind or --advertise"
+    if failure.port is Port.VALUES:
+        return Finding(
+            "value_port_closed",
+            f"{sources} cannot fetch large values from {name} ({failure.detail}), so these go through the store",
+            f"let the hosts of the mesh connect to all TCP ports of {host}, because this port changes",
+        )
+    if failure.port is Port.REPLICA and member and member.replica:
+        return Finding(
+            "replica_port_closed",
+            f"{sources} cannot reach the replica of the store at {place}:{member.replica.port} ({failure.detail})",
+            f"open TCP port {member.replica.port} of {host} for the hosts of the mesh",
+        )
+    if failure.cause is Cause.UNKNOWN_NAME:
+        return Finding("unknown_name", f"{name} announces {place}, a name that {sources} cannot resolve", other_address)
+    if failure.cause is Cause.STRANGER:
+        text = f"{name} announces {address}, but there {sources} reached {failure.detail}"
+        return Finding("wrong_address", text, other_address)
+    if failure.cause is Cause.SILENT and member:
+        return Finding(
+            "silent_node",
+            f"{name} accepts connections at {address}, but does not answer {sources}",
+            f"continue or restart process {member.pid} on {host}, which is suspended or overloaded",
+        )
+    text = f"{sources} cannot reach {name} at {address} ({failure.detail or 'no answer'})"
+    if member is None:
+        return Finding("port_closed", text, f"let the other hosts connect to the TCP ports of {host}")
+    if target.facts and not target.facts.has_address:
+        return Finding("wrong_address", f"{text}, which is no address of {host}", other_address)
+    remedy = f"open TCP port {port} of {host} for the hosts of the mesh, and keep it with --bind {address}"
+    if member.status is Status.DEAD and not target.version:
+        return Finding("dead_node", f"{text}, and the mesh takes it for dead", f"start it again; if it runs, {remedy}")
+    return Finding("port_closed", text, remedy)
+
+
+def _plain(address: str) -> str:
+    return address.removeprefix("tcp://")
+
+
+# --- software and clocks ---
+
+
+def _odd_ones(values: Sequence[tuple[K, Site]]) -> Iterator[tuple[K, list[Site], K, list[Site]]]:
+    """Each value that is not the most common one, and that one, with their sites. In a tie, the first one is right."""
+    groups = _grouped(values)
+    usual = max(groups, key=lambda value: len(groups[value]), default=None)
+    for value, sites in groups.items():
+        if usual is not None and value != usual:
+            yield value, sites, usual, groups[usual]
+
+
+def _release(version: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in version.split(".") if part.isdecimal())
+
+
+def _versions(sites: Sequence[Site]) -> Iterator[Finding]:
+    versions = _grouped((site.version, site) for site in sites if site.version)
+    newest = max(versions, key=lambda each: (_release(each), "dev" not in each, each), default="")
+    for version, older in versions.items():
+        if version != newest:
+            text = f"MeshFlow is {version} on {_names(older)}, but {newest} on {_names(versions[newest])}"
+            yield Finding("meshflow_differs", text, f"install MeshFlow {newest} there, and restart its nodes")
+    pythons = [(site.software.python, site) for site in sites if site.software]
+    for python, odd, usual, others in _odd_ones(pythons):
+        yield Finding(
+            "python_differs",
+            f"Python is {python} on {_names(odd)}, but {usual} on {_names(others)}; their functions do not fit",
+            f"use Python {usual} there; `meshflow up HOST --install` installs that of the command",
+        )
+
+
+def _packages(sites: Sequence[Site]) -> Iterator[Finding]:
+    """Only the first two numbers count, because later ones seldom change pickles or results."""
+    having = _grouped((name, site) for site in sites if site.software for name in site.software.packages)
+    differences: dict[str, list[tuple[str, str, str]]] = {}
+    for name in sorted(name for name in having if name not in _INSTALLERS):
+        versions = {site.id: site.software.packages[name] for site in having[name] if site.software}
+        for _, odd, _, others in _odd_ones([(_release(versions[site.id])[:2], site) for site in having[name]]):
+            for site in odd:
+                differences.setdefault(site.id, []).append((name, versions[site.id], versions[others[0].id]))
+    odd_sites = (site for site in sites if site.id in differences)
+    for (python, found), odd in _grouped(((_python(s), tuple(differences[s.id])), s) for s in odd_sites).items():
+        yield Finding(
+            "packages_differ",
+            f"{_names(odd)}: {listed(f'{name} is {own} (elsewhere {usual})' for name, own, usual in found)}",
+            f"there: {join([python, '-m', 'pip', 'install', *(f'{name}=={usual}' for name, _, usual in found)])}",
+        )
+
+
+def _python(site: Site) -> str:
+    return site.software.executable if site.software else "python"
+
+
+def _modules(sites: Sequence[Site], uses: Sequence[Use]) -> Iterator[Finding]:
+    for module, own in _grouped((use.module, use) for use in uses if use.module).items():
+        without = [s for s in sites if s.software and module in s.software.missing and any(map(s.could_run, own))]
+        if without:
+            yield Finding(
+                "package_missing",
+                f"{module} is missing on {_names(without)}, and tasks of {listed(u.workflow for u in own)} import it",
+                f"install its package there, for {_python(without[0])}",
+            )
+
+
+def _clocks(sites: Sequence[Site]) -> Iterator[Finding]:
+    """Clocks are compared with the middle one, and only by what is certain whatever the delays of messages were."""
+    clocks = sorted(((site.clock, site) for site in sites if site.clock), key=lambda each: sum(each[0]))
+    if not clocks:
+        return
+    middles = clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2]
+    (low, high), usual = min(middles, key=lambda each: abs(sum(each[0])))
+    for (own_low, own_high), site in clocks:
+        if (skew_s := max(own_low - high, low - own_high)) > MAX_SKEW_S:
+            yield Finding(
+                "clocks_differ",
+                f"the clock of {site.name} is {skew_s:.0f} s {'ahead of' if own_low > high else 'behind'} that of "
+                f"{usual.name}, so times and schedules are wrong",
+                f"on {site.host or site.name}: timedatectl set-ntp true",
+            )
+
+
+# --- disks, devices and folders ---
+
+
+def _disks(site: Site) -> Iterator[Finding]:
+    """The texts name the host, so that its nodes give the same findings."""
+    if site.facts is None or site.is_client:
+        return
+    state, temporary, member, where = site.facts.state, site.facts.temporary, site.member, f"on {site.host}"
+    move_state = "stop its nodes, move the folder to a local disk, and name that in MESHFLOW_STATE_DIR"
+    move_temporary = "start its nodes with TMPDIR on a local disk, such as TMPDIR=/var/tmp"
+    keeps_store = member is None or member.replica is not None or state.path in member.store
+    yield from _space(state, f"the state folder {state.path} {where}", move_state)
+    if state.network:
+        text = f"the state folder {state.path} {where} is on {state.network}, which is slow, and can keep no replica"
+        yield Finding("state_on_network", text, move_state)
+    if state.is_in_memory and keeps_store:
+        text = f"the state folder {state.path} {where} is in memory, so its store is lost when the host restarts"
+        yield Finding("state_in_memory", text, move_state)
+    if site.runs_tasks and temporary.is_in_memory:
+        text = f"TMPDIR ({temporary.path}) {where} is in memory, so the files of steps take the memory of tasks"
+        yield Finding("tmpdir_in_memory", text, move_temporary)
+    elif site.runs_tasks:
+        yield from _space(temporary, f"TMPDIR ({temporary.path}) {where}", move_temporary)
+
+
+def _space(disk: Disk, what: str, move: str) -> Iterator[Finding]:
+    if disk.problem:
+        yield Finding("disk_unusable", f"{what} cannot be used: {disk.problem}", move)
+    elif disk.free_bytes < MIN_FREE_BYTES:
+        free = size_text(disk.free_bytes >> 20 << 20)
+        yield Finding("disk_full", f"{what} has {free} free", f"make room for at least {size_text(MIN_FREE_BYTES)}")
+
+
+def _gpus(site: Site) -> Iterator[Finding]:
+    if site.facts is None or not site.runs_tasks:
+        return
+    gpus, offered = site.facts.gpus, total_of(site.member).get(GPUS, 0) if site.member else 0
+    if gpus.problem:
+        remedy = "repair the driver until `nvidia-smi -L` works; without GPUs, set CUDA_VISIBLE_DEVICES to nothing"
+        yield Finding("gpu_driver", f"the GPUs of {site.host} cannot be used: {gpus.problem}", remedy)
+    elif gpus.unknown:
+        text = f"CUDA_VISIBLE_DEVICES of {site.name} names {listed(gpus.unknown)}, which {site.host} does not have"
+        yield Finding("gpu_missing", text, "set it to devices that `nvidia-smi -L` lists, and restart the node")
+    elif gpus.count is not None and gpus.count < offered:
+        text = f"{site.name} offers {offered} GPUs, but {site.host} has only {gpus.count} now"
+        yield Finding("gpu_missing", text, "restart the node, which then offers those that are left")
+
+
+def _folder(path: str, sites: Sequence[Site]) -> Iterator[Finding]:
+    states = [(site.facts.folders[path], site) for site in sites if site.facts and path in site.facts.folders]
+    mount = f"mount the same network disk at {quote(path)} on each host"
+    for problem, failing in _grouped((state.problem, site) for state, site in states if state.problem).items():
+        yield Finding("folder_missing", f"{_names(failing)} cannot read {path}: {problem}", mount)
+    marks = [state.mark for state, _ in states if state.mark]
+    readers = [site for state, site in states if not state.problem and site.contacts]
+    views = _grouped((tuple(mark in site.contacts.marks for mark in marks), site) for site in readers if site.contacts)
+    if len(views) > 1:
+        groups = listed(f"one on {_names(group)}" for group in views.values())
+        yield Finding("folder_not_shared", f"{path} is not shared: there is {groups}", mount)
+    elif marks and (barred := [site for state, site in states if site.runs_tasks and not state.mark + state.problem]):
+        text = f"{_names(barred)} may not write to {path}, as others may"
+        yield Finding("folder_read_only", text, "give the user of the node the right to write there")

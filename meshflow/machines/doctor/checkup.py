@@ -1,0 +1,349 @@
+"""One call of `meshflow doctor`: finds the sites, and asks their inspectors, all at the same time.
+
+Invariants:
+1. It connects only to members, to the addresses of its settings, and to the hosts that were named.
+2. It needs no slot and no store, and each wait has a limit. What it could not check is named in its report.
+3. Nodes that have no inspector get no message that they do not know.
+"""
+
+import os
+import random
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from meshflow.config.settings import SSH_PREFIX, Settings
+from meshflow.core import findings
+from meshflow.core.findings import Finding, Site, Use
+from meshflow.errors import MeshflowError, PeerError
+from meshflow.machines import environment, node_process
+from meshflow.machines.doctor import inspector, ports, relay
+from meshflow.machines.doctor.recent_runs import recent_uses
+from meshflow.machines.ssh import find_environment
+from meshflow.network import remote_host
+from meshflow.network.private import runtime_location, state_location
+from meshflow.network.problems import WrongKey
+from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
+from meshflow.node import inspectors
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
+from meshflow.protocol.inspection_messages import AskInspection, Inspected
+from meshflow.protocol.member import Member, Status
+from meshflow.protocol.structs import Struct, msgspec
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import Link, Mesh, NoMesh
+from meshflow.system.time_limit import results_within
+from meshflow.version import __version__
+from meshflow.views.nodes import NodeReport, find_problems
+
+T = TypeVar("T")
+
+_INSPECTOR_BUILD = 7
+_PEER_COUNT = 16
+"""The most targets of one inspector, besides the replicas."""
+_START_S = 15.0
+"""The time for the start of an inspector on a busy host."""
+_LOGIN_S = 120.0
+"""The time for the logins, at which the user may have to type."""
+_STORE_S = 5.0
+_END_S = 8.0
+_PREFIX = inspectors.PREFIX.decode()
+
+Exchange = Callable[[str], str]
+"""Gives a line to an inspector, and returns its answer."""
+
+
+class Report(Struct):
+    """The outcome."""
+
+    has_mesh: bool
+    checked: list[str]
+    unchecked: list[tuple[str, str]]
+    """What was not checked whole, and why."""
+    findings: list[Finding]
+
+
+class Checkup:
+    """The check of the mesh of these settings, and of these hosts. Up to `count` nodes are checked."""
+
+    def __init__(self, settings: Settings, hosts: Sequence[str], folders: Sequence[str], count: int, python: str):
+        """Raises:
+        UsageError: one of `hosts` is not the name of a host.
+        """
+        for host in hosts:
+            check_host(host)
+        self._settings, self._hosts, self._count, self._python = settings, list(dict.fromkeys(hosts)), count, python
+        self._folders = [os.path.abspath(folder) for folder in folders]
+        self._is_tunnelled = settings.mesh.connect.startswith(SSH_PREFIX)
+        self._mesh: Mesh | None = None
+        self._sessions: list[SshSession] = []
+        self._here = Site("", "this host", version=__version__, clock=(0.0, 0.0))
+        self._sites: list[Site] = []
+        self._members: dict[str, Member] = {}
+        self._named: set[str] = set()
+        """The ids of the members that are checked in any case."""
+        self._statuses: dict[str, NodeStatus] = {}
+        self._links: dict[str, _NodeLink] = {}
+        self._exchanges: dict[str, Exchange] = {}
+        self._found: list[Finding] = []
+        self._unchecked: list[tuple[str, str]] = []
+
+    def run(self) -> Report:
+        """Check everything.
+
+        Raises:
+            UsageError: the settings or the key cannot be used.
+        """
+        try:
+            mesh = self._find_mesh()
+            self._log_in()
+            if mesh is None:
+                relay.start(inspectors.command())
+                self._exchanges[self._here.id] = partial(relay.exchange, prefix=_PREFIX)
+            else:
+                self._here.name, self._here.is_client = "this command", True
+                self._here.software = inspector.software()
+                self._visit_members(mesh)
+            uses = [] if mesh is None else self._recent_uses(mesh)
+            self._sites.append(self._here)
+            self._inspect(uses)
+            sites = self._staying_sites()
+        finally:
+            self._close()
+        self._unchecked += [(site.name, site.unchecked) for site in sites if site.unchecked]
+        reason = "no host may write there, so it is unknown whether it is shared"
+        self._unchecked += [(folder, reason) for folder in findings.unmarked_folders(sites)]
+        checked = [site.name for site in sites if site.contacts is not None]
+        found = [*self._found, *findings.judge(sites, self._folders, uses), *self._store_findings()]
+        return Report(mesh is not None, checked, self._unchecked, found)
+
+    # --- the mesh ---
+
+    def _find_mesh(self) -> Mesh | None:
+        own = self._settings.mesh
+        folders = (locate(own.name, os.environ).path for locate in (runtime_location, state_location))
+        if not (own.connect or own.join or any(map(os.path.exists, folders))):
+            return None  # Looking for a mesh would make a key.
+        self._mesh = mesh = open_mesh(self._settings)
+        try:
+            mesh.connect()
+        except WrongKey as problem:
+            text, _, remedy = str(problem).rpartition("; ")
+            self._found.append(Finding("wrong_key", text, remedy))
+            return None
+        except NoMesh as problem:
+            if own.connect or mesh.addresses():
+                text = str(problem).partition("; check")[0]
+                self._found.append(Finding("no_mesh", text, "start or continue a node there, and open its port"))
+            return None
+        self._members = {member.id: member for member in mesh.living() if not member.is_keeper}
+        if not own.connect:
+            self._add_strays(remote_host.nodes(own.name))
+        return mesh
+
+    def _add_strays(self, entries: Sequence[dict[str, Any]]) -> None:
+        """A node of a host may be unknown to the mesh, for example if it announces the address of another one."""
+        for each in entries:
+            if each["id"] not in self._members:
+                stray = Member(each["id"], each["address"], name=each["name"], host=each["host"], pid=each["pid"])
+                self._members[stray.id] = stray
+                self._named.add(stray.id)
+
+    def _visit_members(self, mesh: Mesh) -> None:
+        living = random.sample(list(self._members.values()), len(self._members))
+        named = [member for member in living if member.id in self._named]
+        self._visit(mesh, list({each.id: each for each in (*named, *findings.sample(living, self._count))}.values()))
+        # A node that cannot be reached is dead for most of the time, and only some members may know of it.
+        others = {each.id: each for status in self._statuses.values() for each in status.members}
+        others = {node: each for node, each in others.items() if node not in self._members and not each.is_keeper}
+        self._members.update(others.items())
+        self._visit(mesh, [each for each in others.values() if findings.is_expected(each, living)][: self._count])
+        if rest := len({member.id for member in living} - {site.id for site in self._sites}):
+            self._unchecked.append((f"{rest} of {len(living)} nodes", "they are not in the sample (--sample)"))
+
+    def _visit(self, mesh: Mesh, members: Sequence[Member]) -> None:
+        sites = [Site(each.id, f"node {each.name}", each) for each in sorted(members, key=lambda each: each.name)]
+        self._sites += sites
+        limit_s = ports.LIMIT_S + self._settings.mesh.timeout_s
+        failures = results_within(limit_s, {site.id: partial(self._greet, mesh, site) for site in sites})
+        self._here.failures += tuple(filter(None, failures.values()))
+
+    def _greet(self, mesh: Mesh, site: Site) -> Failure | None:
+        target, site.unchecked = Target(site.id, site.address), "it does not answer this command"
+        if not self._is_tunnelled and (failure := ports.try_port(target)):
+            return failure
+        self._links[site.id] = link = _NodeLink(site.id, mesh.dial(site.address))
+        sent_at = time.time()
+        if isinstance(status := link.status(self._settings.mesh.timeout_s), Failure):
+            return None if self._is_tunnelled else status  # A tunnel hides the cause; the other nodes tell it.
+        self._statuses[site.id] = status
+        site.member, site.version, site.unchecked = status.member, status.version, ""
+        site.clock = (status.wall_at - time.time(), status.wall_at - sent_at) if status.wall_at else None
+        if status.member.build >= _INSPECTOR_BUILD:
+            self._exchanges[site.id] = link.exchange
+        else:
+            site.unchecked = f"MeshFlow {status.version} cannot check its host; only its own port was tried"
+        return None
+
+    def _recent_uses(self, mesh: Mesh) -> list[Use]:
+        def read(own: Mesh) -> list[Use] | None:
+            with closing(own), suppress(MeshflowError):
+                return recent_uses(own)
+            return None
+
+        is_down = any(status.store_error for status in self._statuses.values())
+        uses = None if is_down else results_within(_STORE_S, {0: partial(read, mesh.clone())}).get(0)
+        if uses is None:
+            self._unchecked.append(("the volumes and packages of recent runs", "the store does not answer"))
+        return uses or []
+
+    def _store_findings(self) -> list[Finding]:
+        reports = [NodeReport.of(status.member, status) for status in self._statuses.values()]
+        problems = {each.code: each for each in reversed(find_problems(reports, ()))}
+        remedy = "start a node on the host of the store, or its MongoDB, and let all nodes reach it"
+        codes = [code for code in ("several_stores", "store_error") if code in problems]
+        return [Finding(code, problems[code].text, problems[code].fix or remedy) for code in codes]
+
+    def _staying_sites(self) -> list[Site]:
+        """A node that has left in the meantime is no finding."""
+        asks = {
+            each.id: partial(self._links[each.id].status, 1.0) for each in self._sites if each.member and each.contacts
+        }
+        statuses = [each for each in results_within(_END_S, asks).values() if isinstance(each, NodeStatus)]
+        left = {member.id for status in statuses for member in status.members if member.status is Status.LEFT}
+        return [site for site in self._sites if site.id not in left]
+
+    # --- named hosts ---
+
+    def _log_in(self) -> None:
+        if not self._hosts:
+            return
+        sites = [Site(f"ssh:{host}", f"host {host}", unchecked="the login takes too long") for host in self._hosts]
+        with prompts_in_turn():
+            starts = {
+                each.id: partial(self._start_on, host, each) for host, each in zip(self._hosts, sites, strict=True)
+            }
+            are_new = results_within(_LOGIN_S, starts)
+        self._sites += [site for site in sites if are_new.get(site.id, True)]
+
+    def _start_on(self, host: str, site: Site) -> bool:
+        """Start the inspector of a host. False: a member runs there, which is checked instead."""
+        mesh, remedy = self._settings.mesh.name, f"make `ssh {host}` work"
+        try:
+            session = SshSession(host, (environment, node_process, relay), (self._python, inspectors.command()[0]))
+            self._sessions.append(session)
+            if nodes := {entry["id"] for entry in session.call(remote_host.nodes, mesh)} & self._members.keys():
+                self._named |= nodes
+                return False
+            remedy = f"meshflow up {host} --install, or name its Python with --python"
+            found = find_environment(session, mesh, self._python)
+            site.version, site.unchecked = found["meshflow"], f"MeshFlow {found['meshflow']} cannot check its host"
+            if found["build"] >= _INSPECTOR_BUILD:
+                session.call(relay.start, [found["python"], "-P", "-c", inspectors.START])
+                self._exchanges[site.id], site.unchecked = lambda line: session.call(relay.exchange, line, _PREFIX), ""
+        except SshError as problem:
+            code = "ssh_fails" if remedy.startswith("make") else "no_meshflow"
+            self._found.append(Finding(code, str(problem).partition("; name another")[0], remedy))
+            site.unchecked = "see the finding"
+        return True
+
+    # --- inspectors ---
+
+    def _inspect(self, uses: Sequence[Use]) -> None:
+        modules = tuple(dict.fromkeys(use.module for use in uses if use.module))
+        toward = tuple(site.address for site in self._sites if site.member and not findings.is_loopback(site.address))
+
+        def describe(site: Site) -> None:
+            folders = findings.folders_of(site, self._folders, uses)
+            ask = AskFacts(self._settings.mesh.name, folders, modules, site.address, None if site.member else toward)
+            site.facts = self._ask(site, ask, Facts)
+            site.software = site.facts.software
+
+        def connect(site: Site) -> None:
+            assert site.facts is not None
+            marks = tuple(mark for folder, mark in all_marks if folder in site.facts.folders)
+            sent_at = time.time()
+            site.contacts = contacts = self._ask(site, AskContacts(self._targets_of(site), marks), Contacts)
+            site.clock = site.clock or (contacts.ended_at - time.time(), contacts.began_at - sent_at)
+            site.failures = contacts.failures
+
+        self._each([site for site in self._sites if site.id in self._exchanges], describe, inspector.FACTS_S + _START_S)
+        described = [site for site in self._sites if site.facts]
+        folders = [each for site in described if site.facts for each in site.facts.folders.items()]
+        all_marks = [(path, folder.mark) for path, folder in folders if folder.mark]
+        self._each(described, connect, inspector.CONTACTS_S + ports.ANSWER_S)
+
+    def _ask(self, site: Site, request: AskFacts | AskContacts, kind: type[T]) -> T:
+        line = self._exchanges[site.id](msgspec.json.encode(request).decode())
+        answer: T = msgspec.json.decode(line, type=kind)
+        return answer
+
+    def _each(self, sites: Iterable[Site], step: Callable[[Site], None], limit_s: float) -> None:
+        def attempt(site: Site) -> str:
+            try:
+                step(site)
+            except (MeshflowError, OSError, msgspec.MsgspecError) as problem:
+                return f"its check has failed: {problem}"
+            return ""
+
+        sites = list(sites)
+        problems = results_within(limit_s, {site.id: partial(attempt, site) for site in sites})
+        for site in sites:
+            site.unchecked = problems.get(site.id, f"its check has not ended within {limit_s:g} s")
+            if site.id not in problems:
+                del self._exchanges[site.id]
+
+    def _targets_of(self, source: Site) -> tuple[Target, ...]:
+        """Its neighbours in the list on both sides, so that each connection is tried in both directions."""
+        sites = [site for site in self._sites if site.address]
+        place = sites.index(source) if source in sites else 0
+        replicas = {each.id for status in self._statuses.values() for each in status.replicas}
+        targets = []
+        for index, site in enumerate(sites):
+            offer = site.member and site.member.replica
+            port = offer.port if offer and offer.replica in replicas else 0
+            is_near = min((index - place) % len(sites), (place - index) % len(sites)) <= _PEER_COUNT // 2
+            is_senseless = not source.member and findings.is_loopback(site.address)
+            if site is not source and (is_near or port) and not is_senseless:
+                targets.append(Target(site.id, site.address, bool(site.member), bool(site.member and site.facts), port))
+        return tuple(targets)
+
+    def _close(self) -> None:
+        """The inspectors have removed their marks when this returns."""
+
+        def end(exchange: Exchange) -> None:
+            with suppress(MeshflowError, OSError, ValueError):  # A session that has failed is closed.
+                exchange("")
+
+        results_within(_END_S, {site: partial(end, exchange) for site, exchange in self._exchanges.items()})
+        for link in self._links.values():
+            link.close()
+        results_within(_END_S, dict(enumerate(session.close for session in self._sessions)))
+        if self._mesh is not None:
+            self._mesh.end()
+
+
+class _NodeLink:
+    """A link for one thread at a time. One that was left behind with it keeps it."""
+
+    def __init__(self, node: str, link: Link) -> None:
+        self._node, self._link, self._lock = node, link, threading.Lock()
+
+    def status(self, timeout_s: float) -> NodeStatus | Failure:
+        with self._lock:
+            return ports.status_of(Target(self._node, ""), self._link, timeout_s)
+
+    def exchange(self, line: str) -> str:
+        timeout_s = inspector.FACTS_S + _START_S if line else _END_S
+        with self._lock:
+            answer = ports.ask(self._link, lambda number: AskInspection(number, line.encode()), timeout_s)
+        if not isinstance(answer, Inspected) or answer.problem:
+            raise PeerError(answer.problem if isinstance(answer, Inspected) else "the node does not answer")
+        return answer.line.decode()
+
+    def close(self) -> None:
+        if self._lock.acquire(blocking=False):
+            self._link.close()

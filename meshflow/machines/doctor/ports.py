@@ -1,0 +1,98 @@
+"""Tries the ports of a target, as a node would use them."""
+
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+
+from meshflow.errors import MeshflowError
+from meshflow.ids import RunId
+from meshflow.network.address import parse_address
+from meshflow.network.problems import NotANode, WrongKey
+from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.client_messages import AskStatus, NodeStatus
+from meshflow.protocol.inspection import Cause, Failure, Port, Target
+from meshflow.protocol.inspection_messages import TEST_VALUE
+from meshflow.protocol.messages import Message
+from meshflow.session.connection.mesh import Dial, Link
+from meshflow.system.memory_file import write_memory_file
+from meshflow.system.time_limit import results_within
+from meshflow.values.transfer import Connection
+
+CONNECT_S = 3.0
+"""The time for TCP to connect, as between nodes."""
+
+ANSWER_S = 5.0
+
+LIMIT_S = 2 * (CONNECT_S + ANSWER_S)
+"""The longest time that a try takes."""
+
+
+def ask(link: Link, message: Callable[[int], Message], timeout_s: float) -> Message | None:
+    """The answer to `message(number)`; None: there is none in time.
+
+    Raises:
+        Unreachable, PeerError: the link is of no use.
+    """
+    number, until = time.monotonic_ns(), time.monotonic() + timeout_s
+    link.send(message(number))
+    while (answer := link.receive(max(0.0, until - time.monotonic()))) is not None:
+        if getattr(answer, "number", None) == number:
+            return answer
+    return None
+
+
+def try_port(target: Target, port: Port = Port.NODE) -> Failure | None:
+    """Only connect. Unlike ZeroMQ, the kernel tells why this fails."""
+    address = parse_address(target.address)
+    place = address.host, target.replica_port if port is Port.REPLICA else address.port
+    try:
+        tried = results_within(CONNECT_S + 1, {0: lambda: socket.create_connection(place, CONNECT_S).close()})
+    except (socket.gaierror, UnicodeError):
+        return Failure(target.id, port, Cause.UNKNOWN_NAME)
+    except OSError as error:
+        return Failure(target.id, port, Cause.CLOSED, (error.strerror or "no answer").lower())
+    return None if tried else Failure(target.id, port, Cause.CLOSED, "no answer")
+
+
+def status_of(target: Target, link: Link, timeout_s: float = ANSWER_S) -> NodeStatus | Failure:
+    """The answer of the target, if it is the one at the other end."""
+    failure = partial(Failure, target.id, Port.NODE)
+    try:
+        status = ask(link, AskStatus, timeout_s)
+    except WrongKey:
+        return failure(Cause.STRANGER, "a node with another key")
+    except NotANode:
+        return failure(Cause.STRANGER, "another program")
+    except MeshflowError:
+        status = None
+    if not isinstance(status, NodeStatus):
+        return failure(Cause.SILENT)
+    return status if status.member.id == target.id else failure(Cause.STRANGER, f"node {status.member.name}")
+
+
+def try_node(target: Target, dial: Dial | None) -> Failure | None:
+    """Try the node's own port, and then that for large values. `dial` is None on a host that has no key."""
+    if (failure := try_port(target)) or dial is None or not target.is_node:
+        return failure
+    with closing(dial(target.address)) as link:
+        if isinstance(status := status_of(target, link), Failure):
+            return status
+        problem = _fetch_test_value(parse_address(target.address).host, link) if target.has_test_value else ""
+    return Failure(target.id, Port.VALUES, Cause.CLOSED, problem) if problem else None
+
+
+def _fetch_test_value(host: str, link: Link) -> str:
+    connection = Connection()
+    try:
+        offer = ask(link, lambda number: AskBlob(number, RunId(""), TEST_VALUE, is_for_store=False), ANSWER_S)
+        if not isinstance(offer, BlobAt) or not offer.size_bytes:
+            return "the node opens no such port"
+        into = write_memory_file([])
+        receive = partial(connection.receive, host, offer.port, offer.ticket, offer.key, offer.size_bytes, into)
+        return "" if results_within(CONNECT_S, {0: receive}) else "no answer"
+    except (OSError, MeshflowError) as error:
+        return (getattr(error, "strerror", "") or str(error)).lower()
+    finally:
+        connection.abort()

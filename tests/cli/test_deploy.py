@@ -1,0 +1,114 @@
+"""The texts of `meshflow deploy`. `tests/system/test_deploy_*.py` run them."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from meshflow.machines.deploy.launch import Launch
+from meshflow.machines.deploy.systemd import unit
+from meshflow.network.key_files import create_key_file
+from meshflow.network.mesh_key import make_key
+from tests.cli.conftest import Run
+from tests.skips import needs_program
+
+ODD = "a b%h$HOME${X}$(id)'\"\\;\N{SNAKE}"
+
+
+def printed(run: Run, *arguments: str) -> str:
+    result = run("deploy", *arguments)
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+@pytest.mark.parametrize("kind", ["systemd", "kubernetes", "slurm"])
+def test_no_secret_is_printed(run: Run, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (key,) = create_key_file(tmp_path / "mesh.key", (make_key(),))
+    monkeypatch.setenv("MESHFLOW_KEY_FILE", str(tmp_path / "mesh.key"))
+    monkeypatch.setenv("MESHFLOW_REDIS__PASSWORD", "hunter2")
+    monkeypatch.setenv("MESHFLOW_STORE__URL", "mongodb://me:hunter2@db/runs")
+    text = printed(run, kind)
+    assert key.text() not in text
+    assert "hunter2" not in text
+    refused = run("deploy", kind, "--store", "mongodb://me:hunter2@db/runs")
+    assert (refused.exit_code, "hunter2" in refused.output) == (2, False)
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("systemd --memory 12", "--memory"),
+        ("systemd --join lab", "'lab' is not the address"),
+        ("systemd --idle 5m", "--lifetime"),
+        ("slurm --mesh a/b", "cannot name a mesh"),
+        ("slurm --time 8", "--time"),
+        ("slurm --join lab:1", "up --slurm"),
+        ("kubernetes --key-file k", "--secret"),
+        ("kubernetes --name Lab_1", "no name for Kubernetes"),
+        ("kubernetes --store runs.sqlite", "cannot share"),
+        ("kubernetes --storage much", "--storage"),
+    ],
+)
+def test_what_would_not_work_is_refused(run: Run, line: str, words: str) -> None:
+    result = run("deploy", *line.split())
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert words in result.stderr
+
+
+def test_unit_has_absolute_paths_and_the_folders_of_this_shell(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", "/run/user/1000/meshflow")
+    (tmp_path / "meshflow.yml").touch()
+    lines = printed(run, "systemd", "-s", "4", "--key-file", "my key", "--quiet", "--web").splitlines()
+    options = f'--slots=4 "--key-file={tmp_path}/my key" --web=8420 --quiet --config={tmp_path}/meshflow.yml'
+    assert f"ExecStart={sys.executable} -P -m meshflow node {options}" in lines
+    assert "Environment=MESHFLOW_RUNTIME_DIR=/run/user/1000/meshflow" in lines
+    assert "Wants=network-online.target user-runtime-dir@1000.service" in lines
+
+
+@pytest.mark.slow
+@needs_program("systemd-analyze")
+@pytest.mark.parametrize("name", ["my env 100%", ODD])
+def test_systemd_accepts_the_unit_and_reads_the_words_that_were_given(tmp_path: Path, name: str) -> None:
+    (folder := tmp_path / name).mkdir()
+    (folder / "python").symlink_to(sys.executable)
+    launch = Launch((("--name", ODD),), str(folder / "python"), (("PATH", ODD),))
+    (file := tmp_path / "meshflow.service").write_text(unit(launch, folder, "root", is_for_user=False))
+    command = ["systemd-analyze", "verify", "--man=no", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "meshflow" in line]) == (0, [])
+    dump = subprocess.run(command, capture_output=True, text=True, env=os.environ | {"SYSTEMD_LOG_LEVEL": "debug"})
+    assert f"WorkingDirectory: {folder}\n" in dump.stdout
+    assert f"Environment: PATH={ODD}\n" in dump.stdout
+
+
+def test_manifest_passes_options_on_and_asks_for_what_they_need(run: Run) -> None:
+    options = ("--name", "on", "--queues", ODD, "--memory", "9GB", "--gpus", "1", "--replicas", "5", "--secret", "k")
+    service, pods = yaml.safe_load_all(printed(run, "kubernetes", *options))
+    pod = pods["spec"]["template"]
+    [container] = pod["spec"]["containers"]
+    assert (service["metadata"]["name"], pods["spec"]["serviceName"], pods["spec"]["replicas"]) == ("on", "on", 5)
+    assert service["spec"]["selector"] == pod["metadata"]["labels"]
+    assert container["args"] == ["--slots=2", f"--queues={ODD.replace('$', '$$')}", "--memory=9GB", "--gpus=1"]
+    assert container["resources"] == {"requests": {"cpu": "2"}, "limits": {"memory": "10240Mi", "nvidia.com/gpu": "1"}}
+    assert pod["spec"]["volumes"][0]["secret"] == {"secretName": "k", "defaultMode": 0o440}
+
+
+def test_job_asks_for_what_its_nodes_offer(run: Run) -> None:
+    text = printed(run, "slurm", "--nodes", "3", "--time", "8h", "-s", "32", "--memory", "1GB", "--gpus", "2")
+    directives = {line.removeprefix("#SBATCH ") for line in text.splitlines()}
+    assert {"--nodes=3", "--time=480", "--cpus-per-task=32", "--mem=1536M", "--gres=gpu:2"} <= directives
+
+
+@pytest.mark.slow
+@needs_program("shellcheck")
+def test_shellcheck_accepts_the_scripts(run: Run) -> None:
+    _, pods = yaml.safe_load_all(printed(run, "kubernetes"))
+    of_pod = pods["spec"]["template"]["spec"]["containers"][0]["command"][2]
+    for shell, text in (("sh", of_pod), ("bash", printed(run, "slurm", "--", "python", "my script.py"))):
+        done = subprocess.run(["shellcheck", "-s", shell, "-"], input=text, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout
