@@ -26,6 +26,9 @@ SCHEDULES = RunId("5c4ed01e0000000000000000")
 FLOWS = RunId("flows")
 """The parent in the records of registered workflows. There is no such run."""
 
+POOLS = RunId("pools")
+"""The parent in the records of pools. There is no such run."""
+
 _CALLS = "calls:"
 
 _NODE_BYTES = 8

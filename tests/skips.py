@@ -37,6 +37,7 @@ REMEDIES = {
     "root": "run as root",
     "samtools": "apt install samtools",
     "shellcheck": "apt install shellcheck",
+    "slurm": "run as root, after apt install slurmctld slurmd slurm-client munge",
     "small libraries": "make extras",
     "sshd": "apt install openssh-server openssh-client",
     "sshfs": "run as root, after apt install sshfs openssh-sftp-server",

@@ -7,17 +7,18 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import echo, hint
-from meshflow.cli.output import local_time, seconds, table
+from meshflow.cli.output import local_time, one_line, seconds, table
 from meshflow.client.documents import arguments_label
 from meshflow.core.reasons import Reason, failure_lines
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import MEMORY, size_text
+from meshflow.protocol.resources import MEMORY, describe, size_text
 from meshflow.session.runs.summary import RunSummary, summary_of_record
 from meshflow.views.forecast import time_left
 
 if TYPE_CHECKING:
-    from meshflow.views.nodes import NodeReport
+    from meshflow.views.nodes import NodeReport, Problem
+    from meshflow.views.pools import PoolReport
     from meshflow.views.replicas import Replication
 
 
@@ -41,6 +42,34 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
     for report in reports:
         if report.status is not None and report.status.store_error:
             hint(f"! {report.member.name}: {report.status.store_error}")
+
+
+def pool_table(reports: Sequence["PoolReport"]) -> None:
+    """Print the pools, and their jobs."""
+    pools = [
+        [
+            each.pool.name,
+            each.state,
+            ",".join(each.pool.template.queues),
+            f"{len(each.jobs)}/{each.pool.max_jobs}",
+            seconds(each.pool.template.time_s),
+            each.pool.host,
+            describe(each.resources),
+        ]
+        for each in reports
+    ]
+    if pools:
+        click.echo()
+        table(["POOL", "STATE", "QUEUES", "JOBS", "TIME", "HOST", "FOR TASKS"], pools, has_notes=True)
+    if jobs := [[job.name, job.state, job.id, job.reason] for each in reports for job in each.jobs]:
+        click.echo()
+        table(["JOB", "STATE", "ID", "REASON"], jobs, has_notes=True)
+
+
+def problem_lines(problem: "Problem") -> str:
+    """A problem with its solution, and the output that shows it."""
+    output = [f"  | {one_line(line)}" for line in problem.output]
+    return "\n".join([problem.text + (f"      {problem.fix}" if problem.fix else ""), *output])
 
 
 def replica_table(replication: "Replication") -> None:

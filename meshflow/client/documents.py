@@ -16,14 +16,16 @@ from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, Stop
 from meshflow.protocol.requests import Pickled
+from meshflow.protocol.resources import amounts_of
 
 if TYPE_CHECKING:
     from meshflow.client.schedules import Plan
     from meshflow.flows.registry import Registration
     from meshflow.queue.models import JobEvent
     from meshflow.session.runs.summary import RunSummary
-    from meshflow.views.nodes import CallCounts, NodeReport
+    from meshflow.views.nodes import CallCounts, NodeReport, Problem
     from meshflow.views.output import Line
+    from meshflow.views.pools import PoolReport
     from meshflow.views.replicas import Replication
     from meshflow.views.run import DagView, RunView, TaskView
 
@@ -255,6 +257,33 @@ def node_document(node: "NodeReport") -> Document:
         refused_append_count=None if status is None else status.refused_append_count,
         store_error=None if status is None else status.store_error or None,
     )
+
+
+def pool_document(report: "PoolReport") -> Document:
+    """A pool with its batch jobs."""
+    pool = report.pool
+    return document(
+        "pool",
+        pool.name,
+        state=report.state,
+        host=pool.host,
+        node=report.node or None,
+        max_jobs=pool.max_jobs,
+        time_s=pool.template.time_s,
+        queues=list(pool.template.queues),
+        resources=dict(amounts_of(report.resources)),
+        folder=pool.folder,
+        jobs=[
+            {"name": job.name, "id": job.id or None, "state": job.state, "reason": job.reason or None}
+            for job in report.jobs
+        ],
+    )
+
+
+def warning_document(problem: "Problem") -> Document:
+    """A problem of the mesh. Only those that another program shows have an `output`."""
+    output = {"output": list(problem.output)} if problem.output else {}
+    return {"code": problem.code, "text": problem.text, "fix": problem.fix or None, **output}
 
 
 def replication_document(replication: "Replication") -> Document:

@@ -64,6 +64,16 @@ web:                        # the page; by default only for this computer
   certificate: ''           # files for TLS, in PEM
   private_key: ''
 
+batch:                      # for pools of batch jobs: meshflow up --slurm, or --batch
+  submit: ''                # the three commands of a batch system other than Slurm
+  list: ''
+  cancel: ''
+  wait_s: 30.0              # how long tasks wait before they get a job
+  submit_s: 10.0            # pause between two jobs
+  poll_s: 60.0              # pause between two lists of the jobs
+  timeout_s: 60.0           # time for each command
+  max_pending: 4            # jobs of a pool that may wait in the batch system
+
 limits:
   max_message_bytes: 67108864     # 64 MiB; the same on all nodes and clients
   max_queued_messages: 10000      # messages that wait for one peer

@@ -191,6 +191,25 @@ class WebSettings(Struct):
     private_key: Annotated[str, _Rule(is_path=True)] = ""
 
 
+class BatchSettings(Struct):
+    """The batch system of pools. `meshflow up` saves these settings with each pool."""
+
+    submit: str = ""
+    list: str = ""
+    cancel: str = ""
+    """These three are the commands for `meshflow up --batch` (`machines/batch.py`)."""
+    wait_s: float = 30.0
+    """Tasks must wait this long before they get a job."""
+    submit_s: float = 10.0
+    """The pause between two jobs."""
+    poll_s: float = 60.0
+    """The pause between two lists of the jobs."""
+    timeout_s: float = 60.0
+    """The time for each command."""
+    max_pending: Annotated[int, _Rule(minimum=1)] = 4
+    """The number of jobs of a pool that may wait in the batch system."""
+
+
 class LimitSettings(Struct):
     """Limits. Everything above them is refused."""
 
@@ -244,6 +263,7 @@ class Settings(Struct):
     logging: dict[str, object] = field(default_factory=dict)
     """`logging.config.dictConfig` form, applied by nodes; empty: messages of level INFO on the terminal."""
     web: WebSettings = WebSettings()
+    batch: BatchSettings = BatchSettings()
 
 
 class SourcedValue(Struct):
@@ -268,6 +288,7 @@ SECTIONS: dict[str, type] = {
     "retention": RetentionSettings,
     "notify": NotifySettings,
     "web": WebSettings,
+    "batch": BatchSettings,
     "limits": LimitSettings,
     "cli": CliSettings,
 }

@@ -300,6 +300,8 @@ class Node:
                 return self._watch(sender, message, now)
             case Watched():
                 return [*self._clients.forward(message, now)]
+            case AskStatus(number=number, with_demand=True):
+                return [Send(sender, replace(self._status(number, now), demand=self._runs.dispatcher.demand_lines))]
             case AskStatus(number=number):
                 return [Send(sender, self._status(number, now))]
             case Drain(number=number):

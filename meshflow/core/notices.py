@@ -138,6 +138,7 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
             if dag.queue not in served and not dag.state.is_final:
                 at = dag.created_at if dag.state is State.QUEUED else moved_at
                 yield at, f"{dag.queue}@{at}", of_queue(dag.queue, f"dag run {dag.name!r}", nodes)
+        served |= {queue: None for node in nodes for pool in node.pools if not pool.is_paused for queue in pool.queues}
         for queue in {task.queue: None for task in tasks if task.state is State.QUEUED and task.queue not in served}:
             own = [task for task in tasks if task.queue == queue]
             reason, at = of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0], _moved_at(own)

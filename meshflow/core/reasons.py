@@ -16,6 +16,7 @@ from meshflow.core.run.counts import state_of
 from meshflow.core.run.needs import memory_option
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking
 from meshflow.protocol.structs import Struct, field, replace
@@ -27,6 +28,8 @@ CODES = {
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
     "no_node_with_resource": "No node that serves the queue has what the task needs.",
     "resource_busy": "Other tasks have what the task needs.",
+    "waiting_for_pool": "No node fits now, but a pool starts batch jobs that do.",
+    "pool_paused": "Only the jobs of a pool fit, and it is paused because they fail.",
     "limit_reached": "A schedule waits for its last run, or a node waits until the store has saved its logs.",
     "watching": "A watch waits for files.",
     "watch_problem": "A watch cannot read its folder, or a file in it.",
@@ -50,9 +53,11 @@ CODES = {
 _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed", "ended_early")
 
 _OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached", "starting")
-_OF_NEEDS = ("no_node_with_resource", "resource_busy")
+_OF_NEEDS = ("no_node_with_resource", "resource_busy", "waiting_for_pool", "pool_paused")
 
 _MAX_NAMED = 3
+
+NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
 
 
 class Reason(Struct):
@@ -129,6 +134,7 @@ class Task(Protocol):
     label: str
     needs: str
     raises: int
+    at_most_once: bool
 
 
 T = TypeVar("T", bound=Task)
@@ -158,6 +164,9 @@ class Node(NamedTuple):
     bookings: tuple[Booking, ...] = ()
     is_old: bool = False
     """Whether it has version 0.1.0."""
+    is_guest: bool = False
+    pools: tuple[PoolOffer, ...] = ()
+    """Those whose jobs it submits."""
 
     @property
     def busy_slots(self) -> int:
@@ -209,15 +218,29 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
     return Reason("starting", subject, "is about to start", since)
 
 
+def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
+    """Why a task waits that is ready."""
+    reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
+    if not task.at_most_once or DURATION in amounts_of(task.needs):
+        return reason
+    permanent = [node._replace(pools=()) for node in nodes if not node.is_guest]
+    own = of_needs(task.queue, task.needs, subject, permanent, task.queued_at)
+    return own if own == reason else replace(own, text=f"{own.text}; {NO_GUESTS}")
+
+
 def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since: float | None = None) -> Reason:
-    """Why something with these needs waits on a queue."""
+    """Why a task with these needs waits on a queue."""
     able = [node for node in nodes if queue in node.queues and not node.is_draining]
-    if not needs or not able:
+    pools = [pool for node in nodes if not node.is_draining for pool in node.pools if queue in pool.queues]
+    if (not needs and able) or not (able or pools):
         return of_queue(queue, subject, nodes, since)
     from meshflow.core.shortfall import shortfall  # Few runs need it.
 
-    if lack := shortfall(needs, queue, [(node.name, node.resources) for node in able]):
+    present = [(node.name, node.resources) for node in able]
+    if lack := shortfall(needs, queue, present, pools):
         return Reason("no_node_with_resource", subject, f"waits: it {lack.text}", since, fix=lack.fix)
+    if pools and shortfall(needs, queue, present):
+        return _of_pools([pool for pool in pools if not shortfall(needs, queue, (), [pool])], subject, since)
     amounts = amounts_of(needs)
     fitting = [node for node in able if node.resources and not lacking(amounts, amounts_of(node.resources))]
     lacks = [(lacking({**amounts, CPUS: min(cpus_of(needs), node.slots)}, node.free()), node) for node in fitting]
@@ -230,6 +253,14 @@ def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since:
     if parents := [each.task for each in users if each.is_lending]:
         text += f"; {format_names(parents)} keeps it while it waits for other tasks, so these must not need it too"
     return Reason("resource_busy", subject, text, since)
+
+
+def _of_pools(fitting: Sequence[PoolOffer], subject: str, since: float | None) -> Reason:
+    pool = min(fitting, key=lambda pool: pool.is_paused)
+    text = f"waits for a node: pool {pool.name!r} {pool.activity}"
+    if pool.is_paused:
+        return Reason("pool_paused", subject, text, since, fix="meshflow status")
+    return Reason("waiting_for_pool", subject, text, since)
 
 
 def of_raises(tasks: Sequence[Task]) -> list[Reason]:
@@ -286,7 +317,7 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
             text = f"waits for its next attempt at {_format_time(task.next_at, task.ended_at)}{after}"
             return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
-            return of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
+            return of_waiting(task, subject, nodes)
         case State.RUNNING:
             return Reason("running", subject, f"runs on {task.node}", task.started_at)
         case State.COMPLETED if task.is_reused:
@@ -400,7 +431,7 @@ class _Group(Struct, frozen=False):
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
     groups: dict[tuple[bool, str], _Group] = {}
-    codes: dict[tuple[str, str], str] = {}
+    codes: dict[tuple[str, str, bool], str] = {}
     delayed = []
     queued, running = State.QUEUED, State.RUNNING
     for task in tasks:
@@ -410,8 +441,9 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
             delayed.append(task)
         elif task.state is queued or task.state is running:
             key = (True, task.node) if task.state is running else (False, task.queue)
-            if task.needs and task.state is queued:
-                key = False, codes.get(own := (task.queue, task.needs)) or codes.setdefault(own, _group_of(task, nodes))
+            if (task.needs or task.at_most_once) and task.state is queued:
+                own = task.queue, task.needs, task.at_most_once
+                key = False, codes.get(own) or codes.setdefault(own, _group_of(task, nodes))
             (groups.get(key) or groups.setdefault(key, _Group(task))).tasks.append(task)
     found = [of_task(group.first, nodes, _group_subject(group.tasks)) for group in groups.values()]
     return found + _of_delayed(delayed)
@@ -419,7 +451,10 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
 
 def _group_of(task: Task, nodes: Sequence[Node]) -> str:
     """Each instance of a map may need other amounts. Those that need the same things share a reason."""
-    return f"{task.queue}\n{[*amounts_of(task.needs)]}\n{of_needs(task.queue, task.needs, '', nodes).code}"
+    reason = of_waiting(task, "", nodes)
+    if not task.needs and not reason.text.endswith(NO_GUESTS):
+        return task.queue
+    return f"{task.queue}\n{[*amounts_of(task.needs)]}\n{reason.code}"
 
 
 def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from typing import NamedTuple
 
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Member, PoolOffer
 from meshflow.protocol.resources import (
     BUILT_IN,
     CPUS,
@@ -29,13 +29,20 @@ class Shortfall(NamedTuple):
     """The command for a node that would have it."""
 
 
-def shortfall(needs: str, queue: str, nodes: Sequence[tuple[str, str]]) -> Shortfall | None:
-    """`nodes` are the names and resources of those that serve the queue. None: one of them fits."""
+def shortfall(
+    needs: str, queue: str, nodes: Sequence[tuple[str, str]], pools: Sequence[PoolOffer] = ()
+) -> Shortfall | None:
+    """`nodes` are the names and resources of those that serve the queue. None: one of them fits, or the jobs of one of
+    the `pools` do."""
     amounts = amounts_of(needs)
+    jobs = {f"in a job of pool {pool.name!r}": pool.resources for pool in pools if queue in pool.queues}
+    nodes = [*jobs.items(), *nodes]
     missing = [(lacking(amounts, amounts_of(has)), name, amounts_of(has)) for name, has in nodes if has]
     if not all(names for names, _, _ in missing):
         return None
     fix = _node_command(needs, queue)
+    of_pools = tuple(f"{pool.name}-" for pool in pools if queue in pool.queues)
+    missing = [each for each in missing if not each[1].startswith(of_pools)]  # Their pool stands for them.
     if not missing:
         why = "its nodes have MeshFlow 0.1.0, which knows no needs" if nodes else "no node serves it"
         wanted = ", ".join(amount_text(*each) for each in amounts.items())
@@ -46,13 +53,14 @@ def shortfall(needs: str, queue: str, nodes: Sequence[tuple[str, str]]) -> Short
     offered = {name: None for _, _, each in missing for name in each if name not in BUILT_IN}
     for name in [name for name in names if name not in BUILT_IN and name not in offered]:
         text += f"; no node offers {name!r}{_similar(name, list(offered))}"
-    return Shortfall(text, fix)
+    return Shortfall(text, _pool_command(needs, queue) if nearest in jobs else fix)
 
 
 def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortfall | None:
     """The same for these living members."""
-    serving = [member for member in members if queue in member.queues and not member.is_draining]
-    return shortfall(needs, queue, [(member.name, member.resources) for member in serving])
+    able = [member for member in members if not member.is_draining]
+    serving = [(member.name, member.resources) for member in able if queue in member.queues]
+    return shortfall(needs, queue, serving, [pool for member in able for pool in member.pools])
 
 
 def kept_by_parent(needs: str, queue: str, granted: str, members: Sequence[Member]) -> str:
@@ -77,7 +85,18 @@ def _similar(name: str, offered: list[str]) -> str:
 
 
 def _node_command(needs: str, queue: str) -> str:
-    words = ["meshflow", "node", *(() if queue == "task" else ("--queues", queue))]
+    return shlex.join(["meshflow", "node", *_node_options(needs, queue)])
+
+
+def _pool_command(needs: str, queue: str) -> str:
+    hours = 1 + int(1.25 * amounts_of(needs).get(DURATION, 0) / 3600)
+    return shlex.join(
+        ["meshflow", "up", "--slurm", "1", "--name", "larger", "--time", f"{hours}h", *_node_options(needs, queue)]
+    )
+
+
+def _node_options(needs: str, queue: str) -> list[str]:
+    words = [] if queue == "task" else ["--queues", queue]
     for name, count in amounts_of(needs).items():
         if name == MEMORY:
             words += ["--memory", size_text(count).replace(" ", "")]
@@ -85,4 +104,4 @@ def _node_command(needs: str, queue: str) -> str:
             words += ["--slots" if name == CPUS else "--gpus", str(count)]
         elif name != DURATION:
             words += ["--offers", f"{name}={count}"]
-    return shlex.join(words)
+    return words

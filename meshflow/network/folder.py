@@ -13,6 +13,7 @@ Processes that find files of a killed node delete them.
 In the state folder, beside the embedded store:
 
     mesh.key          the key of a mesh that is shared with other hosts; created on request
+    pools/<name>/     the output of a pool's jobs, and the file `addresses`: where to listen, and the nodes to join
 
 Files always appear complete, so several processes may start at the same time.
 """
@@ -33,6 +34,8 @@ from meshflow.network.mesh_key import KeyRequired, MeshKey, make_key
 from meshflow.network.private import STATE_VARIABLE, BadFolder, PrivateFolder, runtime_location, state_location
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import PROTOCOL_VERSION
+
+ADDRESSES_FILE = "addresses"
 
 _KEY_FILE = "mesh.key"
 _STATE_INDEX, _START_INDEX = 0, 19
@@ -199,6 +202,20 @@ def state_folder(mesh: str, environ: Mapping[str, str]) -> Path:
         BadFolder: it cannot be used.
     """
     return state_location(mesh, environ).ready()
+
+
+def pool_folder(state: Path, name: str) -> Path:
+    """The folder of a pool, which may not exist."""
+    return state / "pools" / name
+
+
+def pool_addresses(state: Path) -> list[str]:
+    """The nodes that the jobs of pools join. Other hosts with this state folder find the mesh by them too."""
+    found: list[str] = []
+    with suppress(OSError, ValueError):
+        for path in sorted(state.glob(f"pools/*/{ADDRESSES_FILE}")):
+            found += filter(None, path.read_text().strip().partition(" ")[2].split(","))
+    return [*dict.fromkeys(found)]
 
 
 # --- the key of a mesh: of this host, or shared ---

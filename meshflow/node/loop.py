@@ -20,7 +20,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
 from meshflow.core.node import Node
 from meshflow.event_log import log_event, log_problem
-from meshflow.ids import SCHEDULES, NodeId, is_calls, workflow_of
+from meshflow.ids import POOLS, SCHEDULES, NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.inspectors import Inspectors
@@ -84,7 +84,7 @@ _POLL_S = 1.0
 s."""
 
 
-_ALL_SCHEDULES = ListRuns(parent=SCHEDULES)
+_SCHEDULE_SCAN = ListRuns(parent=SCHEDULES), ListRuns(parent=POOLS)
 
 _ALONE_S = 5.0
 """After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
@@ -119,6 +119,8 @@ class NodeLoop:
         """Called with the open runs whenever this node has read them for itself."""
         self.on_schedules: Callable[[Sequence[RunRecord]], None] = lambda _: None
         """Called with all schedules whenever this node has read them."""
+        self.on_pools: Callable[[Sequence[RunRecord]], None] = lambda _: None
+        """The same for pools."""
         self._loop, self._shelf = loop, shelf
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
@@ -159,6 +161,10 @@ class NodeLoop:
     def update_self(self, **fields: Unpack[MemberFields]) -> None:
         """Tell other nodes of changes of this node's host or store."""
         self._perform(self.node.update_self(self._now(), **fields))
+
+    def contact(self, addresses: Sequence[str]) -> None:
+        """Join the nodes at these addresses, unless they are members."""
+        self._perform(self.node.membership.contact(addresses))
 
     def watch_resources(self, share: Share) -> None:
         """Follow the changes of the node's share, and the memory of its tasks. To be called once a second."""
@@ -332,8 +338,9 @@ class NodeLoop:
             self._perform(self.node.answered(token, answers, self._now()))
             if self.on_open_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
                 self.on_open_runs(answers[0])
-            elif requests and requests[0] == _ALL_SCHEDULES and isinstance(answers[0], tuple):
+            elif requests == _SCHEDULE_SCAN and isinstance(answers[0], tuple) and isinstance(answers[1], tuple):
                 self.on_schedules(answers[0])
+                self.on_pools(answers[1])
             self._wake()
 
         def refuse(problem: str) -> None:

@@ -42,13 +42,14 @@ from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.node.share import Share, ShareOptions
+from meshflow.node.side_processes import SideProcesses
 from meshflow.node.store_contact import contact_store
 from meshflow.node.store_locator import StoreLocator, StoreOptions
-from meshflow.node.watchers import Watchers
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
+from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
@@ -244,8 +245,8 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_run_end = monitoring.ended
     shell.on_open_runs = monitoring.check_open_runs if monitoring.wants_runs else None
-    watchers = Watchers(options.key_file or "", lambda: node.membership.me, node.membership.alive)
-    shell.on_schedules = watchers.update
+    side_processes = SideProcesses(options.key_file or "", lambda: node.membership.me, node.membership.alive)
+    shell.on_schedules, shell.on_pools = side_processes.update_watches, partial(_follow_pools, shell, side_processes)
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
     try:
         shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
@@ -260,7 +261,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         if registering is not None:
             registering.cancel()
         shell.on_open_runs = None
-        await asyncio.gather(redis.stop(), watchers.close(), monitoring.finish_reading(_NOTIFY_GRACE_S))
+        await asyncio.gather(redis.stop(), side_processes.close(), monitoring.finish_reading(_NOTIFY_GRACE_S))
         folder.unregister(me)
         await shell.close(_CLOSE_GRACE_S)
         shelf.close()
@@ -327,6 +328,14 @@ def _member(options: NodeOptions, me: NodeId, address: str, resources: str) -> M
         build=BUILD,
         resources=resources,
     )
+
+
+def _follow_pools(shell: NodeLoop, side_processes: SideProcesses, records: Sequence[RunRecord]) -> None:
+    offers, addresses = side_processes.update_pools(records)
+    if offers != shell.node.membership.me.pools:
+        shell.update_self(pools=offers)
+    if addresses:
+        shell.contact(addresses)
 
 
 def _follow_host(shell: NodeLoop, locator: StoreLocator, moved: asyncio.Event) -> None:

@@ -60,6 +60,7 @@ class AskStatus(Struct, tag=23):
     """Send me your current state. Answered by NodeStatus."""
 
     number: int
+    with_demand: bool = False
 
 
 class OpenCalls(Struct, tag=78):
@@ -72,6 +73,9 @@ class OpenCalls(Struct, tag=78):
     sent_count: int
     """The number of calls at nodes. Not all of them have begun."""
     waiting_count: int
+    needs: str = ""
+    is_local: bool = False
+    """Whether only nodes on the client's host can run them."""
 
 
 class NodeStatus(Struct, tag=24):
@@ -106,6 +110,8 @@ class NodeStatus(Struct, tag=24):
     """The replicas of the store, as the server that this node runs sees them."""
     replica_problem: str = ""
     """Why its host can keep no replica."""
+    demand: tuple[tuple[str, str, int], ...] = ()
+    """The jobs of `waiting` as queue, needs and number; empty unless this was asked for."""
 
 
 class Drain(Struct, tag=25):

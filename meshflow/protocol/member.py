@@ -16,6 +16,18 @@ class Status(IntEnum):
     LEFT = 3
 
 
+class PoolOffer(Struct, tag=86):
+    """The nodes that a pool starts when tasks wait for them (`core/pools.py`)."""
+
+    name: str
+    queues: tuple[str, ...]
+    resources: str
+    """What each has, as in `Member`."""
+    activity: str
+    """What the pool is doing, for people. It follows the pool's name in a sentence."""
+    is_paused: bool = False
+
+
 class Member(Struct, tag=46):
     """One node's record in the view."""
 
@@ -51,6 +63,8 @@ class Member(Struct, tag=46):
     """The id of the MongoDB database that its URL names, which is the same under all names. Empty: unknown."""
     lifetime_s: int = 0
     """The time that it had at its start, if it is a guest (`core/lifetime.py`); 0: it is permanent."""
+    pools: tuple[PoolOffer, ...] = ()
+    """Those whose jobs it submits."""
 
     @property
     def is_guest(self) -> bool:
@@ -61,6 +75,11 @@ class Member(Struct, tag=46):
     def may_own(self) -> bool:
         """Whether it takes on runs and schedules."""
         return not self.is_draining and not self.is_guest
+
+    @property
+    def pool_queues(self) -> list[str]:
+        """The queues for which its pools start nodes."""
+        return [queue for pool in self.pools if not pool.is_paused for queue in pool.queues]
 
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""

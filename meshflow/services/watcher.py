@@ -1,16 +1,12 @@
-"""The process that lists the folder of one watch for a node, and creates the runs (`node/watchers.py`).
+"""The process that lists the folder of one watch for a node, and creates the runs (`node/side_processes.py`).
 
 It unpickles nothing: the first task of each run makes the dags for its file (`client/load_task.py`). The rules are in
 `core/upkeep/watches.py`.
 """
 
-import os
-import sys
-import threading
 import time
 from collections.abc import Mapping, Sequence
 
-from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.upkeep.schedules import definition_keys, meta_of, run_record
 from meshflow.core.upkeep.watches import (
     EXISTING,
@@ -25,15 +21,14 @@ from meshflow.core.upkeep.watches import (
     run_for,
     watch_of,
 )
-from meshflow.errors import MeshflowError, UsageError
+from meshflow.errors import UsageError
 from meshflow.ids import RunId
-from meshflow.node.watchers import WatcherSetup
 from meshflow.protocol import wire
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, WatchStatus
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, ListRuns, LoadRun, PutBlob, Refused
-from meshflow.protocol.structs import msgspec, replace
-from meshflow.session.connection.connect import open_mesh
+from meshflow.protocol.structs import replace
+from meshflow.services.side_process import connect_to_node
 from meshflow.session.connection.mesh import Mesh
 from meshflow.volumes.watched_folder import WatchedFolder
 
@@ -46,22 +41,11 @@ _ASKED_COUNT = 500
 
 
 def main() -> None:
-    """Watch until standard input ends, which it does with the node at the latest."""
-    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=WatcherSetup)
-    threading.Thread(target=_end_with_node, daemon=True).start()
-    try:
-        mesh = open_mesh(Settings(mesh=MeshSettings(setup.mesh, key_file=setup.key_file)), setup.address)
-        watcher = Watcher(mesh, setup.watch, setup.node)
+    """Watch until the node ends this process."""
+    with connect_to_node() as (mesh, setup):
+        watcher = Watcher(mesh, RunId(setup.subject), setup.node)
         while True:
             time.sleep(watcher.turn())
-    except MeshflowError as problem:  # The node starts another process.
-        print(problem, flush=True)
-        os._exit(1)
-
-
-def _end_with_node() -> None:
-    sys.stdin.buffer.read()
-    os._exit(0)
 
 
 class Watcher:

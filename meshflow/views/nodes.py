@@ -4,12 +4,13 @@ hosts that must not fail."""
 from collections import Counter
 from collections.abc import Sequence
 
+from meshflow.core.dispatch.dispatch import permanent, plain_queue
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 from meshflow.views.replicas import Replication, replication_of
 
 _MAX_SKEW_S = 5.0
@@ -45,7 +46,7 @@ class NodeReport(Struct):
     @property
     def time_left_s(self) -> int | None:
         """The time until its batch job ends, roughly; None: there is no such end."""
-        return total_of(self.member).get(DURATION)
+        return total_of(self.member).get(DURATION) if self.member.status <= Status.SUSPECT else None
 
     @property
     def state(self) -> str:
@@ -73,13 +74,15 @@ def call_counts(reports: Sequence[NodeReport]) -> list[CallCounts]:
     wait."""
     statuses = [report.status for report in reports if report.status is not None]
     slots = Counter(attempt.run for status in statuses for attempt, _, _ in status.running)
-    found = []
-    for calls in {(each.run, each.function, each.queue): each for status in statuses for each in status.calls}.values():
+    found: dict[tuple[str, str, str], CallCounts] = {}
+    kinds = {replace(each, sent_count=0, waiting_count=0): each for status in statuses for each in status.calls}
+    for calls in kinds.values():
         running = min(calls.sent_count, slots[calls.run])
         slots[calls.run] -= running
-        waiting = calls.sent_count + calls.waiting_count - running
-        found.append(CallCounts(calls.run, calls.function, calls.queue, running, waiting))
-    return found
+        waiting, key = calls.sent_count + calls.waiting_count - running, (calls.run, calls.function, calls.queue)
+        before = found.get(key, CallCounts(*key, 0, 0))
+        found[key] = CallCounts(*key, before.running + running, before.waiting + waiting)
+    return list(found.values())
 
 
 class Problem(Struct):
@@ -89,6 +92,8 @@ class Problem(Struct):
     """A stable code, for scripts."""
     text: str
     fix: str = ""
+    output: tuple[str, ...] = ()
+    """The lines of another program that show it."""
 
 
 def find_problems(
@@ -143,12 +148,14 @@ def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecor
 
 
 def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[Problem]:
-    served = {queue for member in living if not member.is_draining for queue in member.queues}
+    able = [member for member in living if not member.is_draining]
+    served = {queue for member in able for queue in (*member.queues, *member.pool_queues)}
+    served |= {permanent(queue) for member in able if not member.is_guest for queue in member.queues}
     return [
         Problem(
             "no_node_for_queue",
             f"{count} {'job waits' if count == 1 else 'jobs wait'} on queue {queue!r}, which no node serves",
-            node_command(queue),
+            node_command(plain_queue(queue)),
         )
         for queue, count in waiting.items()
         if queue not in served
@@ -174,7 +181,9 @@ def _store_hosts(living: Sequence[Member], replication: Replication | None) -> l
     if replication is not None:
         return [] if replication.may_lose_host else [Problem(replication.code, replication.text, replication.fix)]
     store_hosts = sorted({member.host for member in living if member.has_store})
-    others = sorted({member.host for member in living if not member.has_store} - set(store_hosts))
+    others = sorted(
+        {member.host for member in living if not member.has_store and not member.is_guest} - set(store_hosts)
+    )
     if not others:
         return []
     subject = f"host {', '.join(store_hosts)} keeps" if store_hosts else "no host that is up keeps"

@@ -16,6 +16,7 @@ Invariants:
 from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime
+from itertools import compress
 from operator import attrgetter
 from typing import assert_never
 
@@ -119,6 +120,7 @@ class TaskView(Struct, frozen=False, gc=False):
     """What its latest or next attempt needs (`protocol/resources.py`)."""
     raises: int = 0
     """How often it has run out of memory, and has got more."""
+    at_most_once: bool = False
 
     @property
     def title(self) -> str:
@@ -168,6 +170,8 @@ class DagView(Struct, frozen=False):
         if spec.has_needs:
             for task, shape in zip(self.tasks, tasks.shapes, strict=True):
                 task.needs = first_needs(shape)
+        for place in compress(range(len(self.tasks)), map(attrgetter("at_most_once"), tasks.shapes)):
+            self.tasks[place].at_most_once = not self.is_mapped(place)
 
     def is_mapped(self, task: int) -> bool:
         """Whether the task at this place is a mapped task, split or not."""
@@ -560,6 +564,8 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
         for instance, label in zip(dag.tasks[first:], entry.labels.split("\n"), strict=False):
             instance.label = label
+        for instance in dag.tasks[first:] if dag.spec_of(entry.task).at_most_once else ():
+            instance.at_most_once = True
         if first_needs(spec := dag.spec_of(entry.task)):
             for instance, needs in zip(
                 dag.tasks[first:], of_rows(spec, entry.needs) or [spec.needs] * count, strict=False

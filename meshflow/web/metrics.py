@@ -16,12 +16,13 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
 
+from meshflow.client.pools import pools_of
 from meshflow.errors import MeshflowError, StoreError
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, LoadRun
-from meshflow.views.nodes import NodeReport, find_problems, waiting_by_queue
+from meshflow.views.nodes import NodeReport, Problem, find_problems, waiting_by_queue
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -66,15 +67,17 @@ class MeshCollector:
         """The metrics at this moment."""
         reports: list[NodeReport] = []
         jobs: list[RunRecord] = []
+        of_pools: list[Problem] = []
         ended = None
         with suppress(MeshflowError):
             reports = self._client.nodes()
             jobs = self._client.open_jobs()
+            of_pools = pools_of(self._client.mesh, reports)[1]
             ended = _ENDED.setdefault(self._client, _EndedRuns()).read(self._client, jobs)
         yield from _of_nodes(reports)
         yield _family("store_up", "1 if the store answers", (), {(): ended is not None})
         if ended is not None:
-            yield from _of_jobs(reports, jobs, time.time())
+            yield from _of_jobs(reports, jobs, of_pools, time.time())
             yield from _of_workflows(*ended)
 
 
@@ -142,7 +145,9 @@ def _of_nodes(reports: Sequence[NodeReport]) -> Iterator[Metric]:
         yield _family(name, text, ["node"], {(node,): read(status) for node, status in by_name.items()})
 
 
-def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: float) -> Iterator[Metric]:
+def _of_jobs(
+    reports: Sequence[NodeReport], jobs: Sequence[RunRecord], of_pools: Sequence[Problem], now: float
+) -> Iterator[Metric]:
     runs = [job for job in jobs if job.parent is None]
     due = [run for run in runs if (run.start_at or 0.0) <= now]
     yield _family("open_runs", "Workflow runs that have not ended", (), {(): len(runs)})
@@ -155,7 +160,7 @@ def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: floa
     yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})
     serving = Counter(queue for member in members if not member.is_draining for queue in member.queues)
     yield _family("queue_nodes", "Nodes that take jobs from a queue", ["queue"], {(q,): serving[q] for q in queues})
-    codes = Counter(problem.code for problem in find_problems(reports, jobs))
+    codes = Counter(problem.code for problem in (*find_problems(reports, jobs), *of_pools))
     yield _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
 
 

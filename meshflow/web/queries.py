@@ -18,6 +18,7 @@ from meshflow.client.documents import (
     line_document,
     listing,
     node_document,
+    pool_document,
     reason_document,
     redacted_arguments,
     replication_document,
@@ -25,7 +26,9 @@ from meshflow.client.documents import (
     summary_document,
     task_document,
     view_document,
+    warning_document,
 )
+from meshflow.client.pools import pools_of
 from meshflow.client.run_search import all_runs
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
@@ -95,6 +98,7 @@ def mesh(context: QueryContext, request: QueryRequest) -> Document:
     """The nodes, the waiting jobs, and problems that a person must solve."""
     jobs, store_error = _open_jobs(context, reports := context.client.nodes())
     problems, nodes = find_problems(reports, jobs, store_error), [*map(node_document, reports)]
+    pools, of_pools = ([], []) if store_error else pools_of(context.client.mesh, reports)
     if not store_error:
         _add_labels(context, [each for node in nodes for each in node["running"] or ()])
     return document(
@@ -105,7 +109,8 @@ def mesh(context: QueryContext, request: QueryRequest) -> Document:
         open_runs=sum(job.parent is None for job in jobs),
         replication=(replication := replication_in(reports)) and replication_document(replication),
         waiting=waiting_by_queue(reports, jobs),
-        warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
+        warnings=[*map(warning_document, (*problems, *of_pools))],
+        pools=[*map(pool_document, pools)],
     )
 
 
@@ -134,7 +139,9 @@ def queues(context: QueryContext, request: QueryRequest) -> Document:
     """The queues, each with its nodes and the runs that wait for it."""
     jobs, _ = _open_jobs(context, reports := context.client.nodes())
     waiting, nodes = waiting_by_queue(reports, jobs), nodes_of(reports)
-    found: dict[str, list[Document]] = {name: [] for name in (*waiting, *(q for node in nodes for q in node.queues))}
+    pools = [pool for node in nodes for pool in node.pools]
+    served = [*(q for node in nodes for q in node.queues), *(q for pool in pools for q in pool.queues)]
+    found: dict[str, list[Document]] = {name: [] for name in (*waiting, *served)}
     is_due = [job for job in jobs if job.parent is None and (job.start_at or 0.0) <= time.time()]
     for record in is_due[-_MAX_EXPLAINED:][::-1] if waiting else ():
         with suppress(Exception), context.views.open(record.run) as cached:  # One bad run must not spoil the list.
@@ -150,6 +157,7 @@ def queues(context: QueryContext, request: QueryRequest) -> Document:
                 name,
                 waiting=waiting.get(name, 0),
                 nodes=[node.name for node in nodes if name in node.queues],
+                pools=[pool.name for pool in pools if name in pool.queues],
                 runs=found[name],
                 calls=[calls_document(each) for each in call_counts(reports) if each.queue == name],
             )

@@ -10,17 +10,19 @@ import click
 
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.listings import node_table, replica_table, run_table, show_reason
+from meshflow.cli.listings import node_table, pool_table, problem_lines, replica_table, run_table, show_reason
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
 from meshflow.client.documents import (
     calls_document,
     document,
     listing,
     node_document,
+    pool_document,
     redacted_arguments,
     replication_document,
     run_document,
     summary_document,
+    warning_document,
 )
 from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
@@ -69,6 +71,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
+    from meshflow.client.pools import pools_of
     from meshflow.views.nodes import find_problems, replication_in, waiting_by_queue
 
     reports = client.nodes()
@@ -82,7 +85,8 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
             ended = client.runs(is_open=False, limit=limit)
     except (StoreUnavailable, NoMesh) as problem:
         store_error = store_error_of(reports, problem)
-    problems = find_problems(reports, open_jobs, store_error)
+    pools, of_pools = ([], []) if store_error else pools_of(client.mesh, reports)
+    problems = [*find_problems(reports, open_jobs, store_error), *of_pools]
     records, calls, node_name = open_runs + ended, call_counts(reports), client.mesh.node_name
     summaries, replication = Summaries(client).of_records(records, reports), replication_in(reports)
     if output == "json":
@@ -96,7 +100,8 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
                 calls=listing("calls", map(calls_document, calls)),
                 replication=replication and replication_document(replication),
                 waiting=waiting_by_queue(reports, open_jobs),
-                warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
+                warnings=[*map(warning_document, problems)],
+                pools=[*map(pool_document, pools)],
             )
         )
         return
@@ -108,6 +113,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         f"{'runs pause' if store_error else f'{len(open_runs)} runs open'}\n"
     )
     node_table(reports)
+    pool_table(pools)
     if replication is not None:
         replica_table(replication)
     if calls:
@@ -118,7 +124,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         click.echo()
         run_table(records, node_name, time_format, summaries)
     for each in problems:
-        echo(click.style("! ", fg="yellow") + each.text + (f"      {each.fix}" if each.fix else ""))
+        echo(click.style("! ", fg="yellow") + problem_lines(each))
 
 
 def show_run(

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.base import command, echo, hint, load_config, mesh_options
+from meshflow.cli.base import SETTINGS, command, echo, hint, load_config, mesh_options
 from meshflow.cli.commands.node import node
+from meshflow.cli.pools import PoolCommand, pool_options, pool_request, start_pool, stop_pools
 from meshflow.errors import MeshflowError, UsageError
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 _HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "--redis-port")
 """The options that are for the node of this host. The others are for the nodes that join it."""
 _EVERYWHERE = ("--preset",)
-_NOT_PASSED = ("--until-eof", "--connect", "--config", "--idle")
+_NOT_PASSED = ("--until-eof", "--connect", "--config")
 
 
 def _node_options() -> list[click.Option]:
@@ -63,11 +64,12 @@ def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
     return config
 
 
-@command("up", params=_node_options())
+@click.command("up", cls=PoolCommand, context_settings=SETTINGS, params=_node_options())
 @click.argument("hosts", nargs=-1, metavar="[HOST]...")
 @click.option("--python", metavar="PATH", default="", help="Python on the hosts.  [default: the same path as here]")
 @click.option("--install", is_flag=True, help="Make an environment on each host, with the packages that are here.")
-@click.option("--dry-run", is_flag=True, help="Print the commands, and start nothing.")
+@pool_options
+@click.option("--dry-run", is_flag=True, help="Print the commands or the job script, and start nothing.")
 @mesh_options
 @click.pass_context
 def up(
@@ -86,10 +88,26 @@ def up(
     HOST is what you would give to ssh. The options of `node` apply to the nodes of the hosts; without a HOST, to the
     one here. --bind, --advertise, --join, --key-file, --store, --web and --redis-port always apply to the one here, and
     the hosts use the port of --bind too. Repeating the command starts only what is missing.
+
+    With --slurm or --batch, it makes a pool instead, which starts batch jobs with one node each while tasks wait. The
+    options of `node` then apply to these, and --name names the pool. Repeating the command changes the pool.
+
+    \b
+      meshflow up --slurm 20 --time 8h --slots 32 --memory 120GB -- -p short
     """
     from meshflow.machines.hosts import Request, planned_commands, start_hosts
     from meshflow.machines.local_node import local_options
 
+    if (pool := pool_request(ctx)) is not None:
+        if hosts or install:
+            raise click.UsageError("a pool takes no HOST and no --install; words for the batch system go after --")
+        typed = _words(ctx, given)
+        here = [word for flag, words in typed.items() if flag in _HERE + _EVERYWHERE for word in words]
+        in_jobs = {flag: words for flag, words in typed.items() if flag not in _HERE}
+        start_pool(_load_config(mesh, key_file), pool, in_jobs, here, python, is_dry=dry_run)
+        return
+    if given["idle_s"] and not given["lifetime_s"]:
+        raise click.UsageError("--idle is for pools, and for nodes with a --lifetime")
     if (python or install) and not hosts:
         raise click.UsageError("--python and --install are for other hosts; name them: meshflow up lab2 lab3")
     config = _load_config(mesh, key_file)
@@ -121,15 +139,17 @@ def up(
 def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
     """Drain the nodes that `up` has started, and remove their keys, logs and environments. Stores stay.
 
-    Without a name: all of them, and last the node here. Running tasks finish first. After Ctrl-C the nodes go on
-    draining; repeat the command to remove the rest.
+    A POOL is removed, and its pending jobs are cancelled. Without a name: all pools and hosts, and last the node here.
+    Running tasks finish first. After Ctrl-C the nodes go on draining; repeat the command to remove the rest.
     """
     from meshflow.machines.hosts import noted_hosts
     from meshflow.machines.teardown import NOT_STARTED, Teardown
 
     config = _load_config(mesh)
     teardown = Teardown(config, hint, at_once=at_once)
-    results = [*teardown.stop_hosts(names or noted_hosts(config.settings.mesh.name)).items()]
+    pools = stop_pools(config, names, at_once=at_once)
+    hosts = [name for name in names if name not in pools] if names else noted_hosts(config.settings.mesh.name)
+    results = [*pools.items(), *teardown.stop_hosts(hosts).items()]
     if not names and (outcome := teardown.stop_local()) != NOT_STARTED:
         results.append(("here", outcome))
     if not results or any(outcome == NOT_STARTED for _, outcome in results):

@@ -71,6 +71,10 @@ _FIRST_REPORT_S = 0.03
 _MOST_REPORTED = 50
 
 
+def _kind(function: Function) -> tuple[str, str, str, bool]:
+    return function.name, function.queue, function.needs, function.is_local
+
+
 class Caller:
     """The calls of the client `me`. `address` is the address to which processes on its host connect. `control` contains
     the functions for calls that were sent to them."""
@@ -375,7 +379,9 @@ class Caller:
             return []
         self._report_s = min(4 * self._report_s, self._settings.report_s)
         self._report_at = now + self._report_s
-        to = min((member.id for member in self._members if not member.is_keeper), default=None)
+        # A node with pools needs the reports, and has a version that knows them.
+        nodes = [(not member.pools, member.id) for member in self._members if not member.is_keeper]
+        to = min(nodes)[1] if nodes else None
         effects = self._end_reports() if to != self._reports_to else []
         self._reports_to = to
         return effects if to is None else [*effects, Send(to, ReportsAck(self._run, 0, self._open_calls()))]
@@ -386,11 +392,11 @@ class Caller:
 
     def _open_calls(self) -> tuple[OpenCalls, ...]:
         out = [*self._leases.open_calls(), *(call for calls in self._batches.values() for call in calls)]
-        sent, waiting = Counter((call.function.name, call.function.queue) for call in out), Counter[tuple[str, str]]()
+        sent, waiting = Counter(_kind(call.function) for call in out), Counter[tuple[str, str, str, bool]]()
         for function, count in self._waiting.counts().items():
-            waiting[function.name, function.queue] += count
+            waiting[_kind(function)] += count
         most = (sent + waiting).most_common(_MOST_REPORTED)
-        return tuple([OpenCalls(self._run, *key, sent[key], waiting[key]) for key, _ in most])
+        return tuple([OpenCalls(self._run, *key[:2], sent[key], waiting[key], *key[2:]) for key, _ in most])
 
     def _dispatch(self, now: float) -> list[Effect]:
         """Send calls to nodes, and tell them how many calls wait."""

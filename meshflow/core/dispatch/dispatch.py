@@ -54,6 +54,11 @@ def streaming(queue: str) -> str:
     return queue + _STREAMING
 
 
+def plain_queue(name: str) -> str:
+    """The opposite of `permanent` and `streaming`."""
+    return name.removesuffix(_STREAMING).removesuffix(_PERMANENT)
+
+
 class DispatchSettings(Struct):
     """How an owner finds nodes for its jobs."""
 
@@ -137,6 +142,8 @@ class Dispatcher:
         """Whether a member is older than `STREAMING_BUILD`."""
         self.guests: dict[NodeId, None] = {}
         """The members with a lifetime, from the one that ends first."""
+        self.expects_guests = False
+        """Whether there are guests, or pools that start some."""
         self._me = me
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
@@ -163,6 +170,12 @@ class Dispatcher:
         counts = self.with_needs.waiting
         return counts | {name: len(line.jobs) + counts.get(name, 0) for name, line in self._lines.items()}
 
+    @property
+    def demand_lines(self) -> tuple[tuple[str, str, int], ...]:
+        """The waiting jobs as queue, needs and number, for pools. Those that no guest may get have another queue."""
+        plain = [(name.removesuffix(_STREAMING), "", len(line.jobs)) for name, line in self._lines.items()]
+        return (*plain, *self.with_needs.demand_lines)
+
     def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
         lines = [self._lines[name].jobs for name in queues if name in self._lines]
         return max(((jobs.priority // self._ranks, jobs.has_first(run)) for jobs in lines if len(jobs)), default=None)
@@ -175,7 +188,8 @@ class Dispatcher:
         """Update the living members and their queues. Peers that are gone lose their credit."""
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
-        if guests or any(_PERMANENT in name for name in self.waiting):
+        self.expects_guests = bool(guests) or any(member.pools for member in members)
+        if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
         self.with_needs.set_members(members)
         before = self._queues

@@ -103,6 +103,19 @@ class NeedsQueue:
         """The queues and needs of all jobs."""
         return [(line.queue, line.needs) for line in self._all_lines()]
 
+    @property
+    def demand_lines(self) -> list[tuple[str, str, int]]:
+        """The queues and needs with their numbers of jobs. Of many lines of one kind, a few stand for the others."""
+        kinds: dict[tuple[object, ...], list[_Line]] = {}
+        for line in self._all_lines():
+            kinds.setdefault(line.kind, []).append(line)
+        found = []
+        for lines in kinds.values():
+            step = -(-len(lines) // _WINDOW)
+            parts = [lines[start : start + step] for start in range(0, len(lines), step)]
+            found += [(part[0].queue, part[0].needs, sum(len(line.jobs) for line in part)) for part in parts]
+        return found
+
     def _all_lines(self) -> Iterator[_Line]:
         return (line for lines in self._lines.values() for line in lines.values())
 

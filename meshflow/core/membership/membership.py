@@ -39,7 +39,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import NodeId
 from meshflow.moved import former_names
 from meshflow.protocol.effects import Effect, Send, SendTo
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member, PoolOffer, Status
 from meshflow.protocol.messages import (
     Gossip,
     MembershipMessage,
@@ -91,6 +91,7 @@ class MemberFields(TypedDict, total=False):
     replica: ReplicaOffer | None
     is_draining: bool
     resources: str
+    pools: tuple[PoolOffer, ...]
 
 
 @former_names(heard_from="note_contact")

@@ -73,6 +73,8 @@ def record_length(record: Member) -> int:
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
+    for pool in record.pools:
+        texts += (f"{pool.name} ", pool.resources, pool.activity, *(f"{each} " for each in pool.queues))
     return sum(map(len, texts)) + len(record.queues) + len(record.resources) + len(record.store_id)
 
 

@@ -189,7 +189,8 @@ class DagOwner:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
         is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
-        queue = permanent(spec.queue) if self._dispatcher.guests and self._needs_permanent_node(task) else spec.queue
+        is_permanent = self._dispatcher.expects_guests and self._needs_permanent_node(task)
+        queue = permanent(spec.queue) if is_permanent else spec.queue
         return streaming(queue) if is_streaming else queue, spec.priority, self.blobs.home(task), needs
 
     def _needs_permanent_node(self, task: int) -> bool:

@@ -24,7 +24,7 @@ from typing import Protocol
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.run.provenance import instant
 from meshflow.errors import MeshflowError
-from meshflow.ids import SCHEDULES, NodeId, RunId
+from meshflow.ids import POOLS, SCHEDULES, NodeId, RunId
 from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
@@ -131,7 +131,8 @@ class Schedules:
             return []
         self._due_at = math.inf  # until the answer has come
         self._candidates = [member.id for member in alive if member.may_own]
-        return [self._asks.ask(ScheduleScan(), ListRuns(parent=SCHEDULES))] if me.may_own else []
+        scan = ListRuns(parent=SCHEDULES), ListRuns(parent=POOLS)  # The shell uses the second answer.
+        return [self._asks.ask(ScheduleScan(), *scan)] if me.may_own else []
 
     def deadline(self) -> float:
         """When `flush` is next due."""

@@ -10,7 +10,7 @@ from meshflow.config.settings import SSH_PREFIX, MeshSettings, Settings
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_node_id
 from meshflow.network.address import parse_address
-from meshflow.network.folder import runtime_folder, state_path
+from meshflow.network.folder import pool_addresses, runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Member
@@ -79,7 +79,9 @@ def _own_sources(
     given = [str(parse_address(text)) for text in ([requested] if requested else mesh.join)]
 
     def addresses() -> list[str]:
-        return given if requested else [*(peer.address for peer in runtime.peers()), *given]
+        if requested:
+            return given
+        return [*(peer.address for peer in runtime.peers()), *given] or pool_addresses(state_path(mesh.name, environ))
 
     def keys() -> tuple[MeshKey, ...]:
         with suppress(UsageError):  # The last keys are still the best guess.

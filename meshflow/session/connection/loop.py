@@ -557,7 +557,8 @@ class ClientLoop:
                 if isinstance(problem, WrongKey) and self._tunnel is None:  # A broken tunnel looks the same.
                     self._fail_waiters(problem)
         self._warn_of_needs()
-        unserved = self._caller.unserved
+        coming = {queue for member in self._members for queue in member.pool_queues}
+        unserved = {queue: count for queue, count in self._caller.unserved.items() if queue not in coming}
         self._unserved = {queue: self._unserved.get(queue, 0) + 1 for queue in unserved}
         for queue in [queue for queue, count in self._unserved.items() if count == _WARN_AFTER]:
             served = "; ".join(f"{member.name} serves {', '.join(member.queues)}" for member in self._members)

@@ -17,11 +17,11 @@ from meshflow.core.reasons import (
     all_started,
     failed_tasks,
     failures,
-    of_needs,
     of_raises,
     of_run,
     of_store,
     of_task,
+    of_waiting,
     within,
     within_limits,
 )
@@ -257,14 +257,14 @@ def wait_reasons(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str
 
 def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
     graph = None if dag.spec is None else Dag(dag.spec, dag.tasks)
-    texts: dict[tuple[str, str], str] = {}
+    texts: dict[tuple[str, str, bool], str] = {}
     found = []
     for index, task in enumerate(dag.tasks):
         if task.state is State.QUEUED and task.next_at is not None:
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
-            if (key := (task.queue, task.needs)) not in texts:
-                texts[key] = within(view, within_limits(dag.run, of_needs(*key, "", nodes), nodes)).text
+            if (key := (task.queue, task.needs, task.at_most_once)) not in texts:
+                texts[key] = within(view, within_limits(dag.run, of_waiting(task, "", nodes), nodes)).text
             found.append((task.name, texts[key]))
         elif task.state is State.WAITING and graph is not None and (names := graph.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
@@ -286,5 +286,5 @@ def _node(report: NodeReport) -> Node:
     held = status.owned if status is not None and status.is_behind else ()
     names = {attempt: name for attempt, name, _ in status.running} if status and status.booked else {}
     booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
-    has = member.resources, (*booked,), is_old(member)
+    has = member.resources, (*booked,), is_old(member), member.is_guest, member.pools
     return Node(member.name, member.queues, member.slots, running, member.is_draining, held, *has)

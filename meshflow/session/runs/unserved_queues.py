@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 
+from meshflow.core.dispatch.dispatch import permanent, plain_queue
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, dag_run_name, workflow_of
@@ -58,7 +59,9 @@ class QueueMonitor:
         """Warn about queues without nodes, once per queue. If the mesh does not answer, there is no warning."""
         try:
             reports = self._mesh.nodes()
-            served = {queue for each in reports if each.member.status is Status.ALIVE for queue in each.member.queues}
+            alive = [each.member for each in reports if each.member.status is Status.ALIVE]
+            served = {queue for member in alive for queue in (*member.queues, *member.pool_queues)}
+            served |= {permanent(queue) for member in alive if not member.is_guest for queue in member.queues}
             waited_for = {queue for each in reports if each.status for queue in each.status.waiting} - served
             needed = [*_needed_queues(self._mesh, self._run, waited_for)]
         except (NoMesh, StoreUnavailable):
@@ -66,7 +69,7 @@ class QueueMonitor:
         for queue in dict.fromkeys(needed):
             if queue not in served and queue not in self._reported:
                 self._reported[queue] = None
-                fix = node_command(queue)
+                fix = node_command(plain_queue(queue))
                 _LOG.warning("run %s waits on queue %r, which no node serves; start one: %s", self._run, queue, fix)
 
 
@@ -85,7 +88,9 @@ def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str
             dag = dag_run_name(record.run).rpartition(":")[0]
             blob = mesh.perform([GetBlob(workflow_of(record.run), f"dag/{dag}")])[0]
             if isinstance(blob, bytes):
-                yield from waited_for.intersection(task.queue for task in wire.decode(DagDefinition, blob).spec.tasks)
+                tasks = wire.decode(DagDefinition, blob).spec.tasks
+                yield from waited_for.intersection(task.queue for task in tasks)
+                yield from waited_for.intersection(permanent(task.queue) for task in tasks if task.at_most_once)
     if any(record.has_parts for record in own):
         for record in _open_runs(mesh, ListRuns(is_open=True, workflows_only=True)):
             if record.part_of == run:

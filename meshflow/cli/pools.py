@@ -1,0 +1,291 @@
+"""The part of `meshflow up` and `meshflow down` for pools of batch jobs."""
+
+import os
+import re
+import socket
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+import click
+
+from meshflow.cli.arguments import duration
+from meshflow.cli.base import Command, echo, hint
+from meshflow.cli.output import seconds
+from meshflow.errors import MeshflowError, UsageError
+
+if TYPE_CHECKING:
+    from meshflow.config.config import Config
+    from meshflow.protocol.pools import JobTemplate, Pool
+    from meshflow.session.connection.mesh import Mesh
+    from meshflow.store.base import Store
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_KEY = "meshflow.pool"
+_EXAMPLE = "meshflow up --slurm 20 --time 8h -- -p short"
+_OWN_OPTIONS = ("--name", "--queues", "--slots", "--memory", "--gpus", "--offers", "--idle")
+"""The options of `node` that a pool must understand. It passes the others on."""
+
+_MAX_JOBS = 1000
+_MIN_TIME_S, _MAX_TIME_S = 10, 366 * 86400
+_START_S = 30.0
+"""`up` waits this long for the trial job. The node reads the pools every five seconds."""
+_POLL_S = 0.2
+
+
+class PoolRequest(NamedTuple):
+    """The options of `up` that only pools have."""
+
+    is_slurm: bool
+    max_jobs: int
+    time_s: int
+    setup: str
+    words: tuple[str, ...]
+    """Those after `--`."""
+
+
+class PoolCommand(Command):
+    """A command that keeps the words after `--` for the batch system."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the words before `--` as usual."""
+        end = args.index("--") if "--" in args else len(args)
+        if not any(word.partition("=")[0] in ("--slurm", "--batch") for word in args[:end]):
+            end = len(args)
+        ctx.meta[_KEY] = {"words": tuple(args[end + 1 :])}
+        return super().parse_args(ctx, args[:end])
+
+
+def pool_options(function: F) -> F:
+    """`--slurm N`, `--batch N`, `--time` and `--setup` for a `PoolCommand`. `pool_request` returns their values."""
+
+    def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+        ctx.meta[_KEY][option.name] = duration(ctx, option, value) if option.name == "time" else value
+
+    count = click.IntRange(1, _MAX_JOBS)
+    for name, metavar, kind, text in (
+        ("--setup", "COMMAND", str, "What each job runs before its node: 'module load cuda'."),
+        ("--time", "TIME", str, "The time of each job: 8h."),
+        ("--batch", "N", count, "The same with the commands in the settings 'batch'."),
+        ("--slurm", "N", count, "Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch."),
+    ):
+        function = click.option(name, metavar=metavar, type=kind, help=text, expose_value=False, callback=keep)(
+            function
+        )
+    return function
+
+
+def pool_request(ctx: click.Context) -> PoolRequest | None:
+    """The pool that the command asks for; None: it asks for none."""
+    given = ctx.meta[_KEY]
+    if not given["slurm"] and not given["batch"]:
+        if given["time"] or given["setup"]:
+            raise click.UsageError(f"--time and --setup are for batch jobs, as in: {_EXAMPLE}")
+        return None
+    if given["slurm"] and given["batch"]:
+        raise click.UsageError("a pool has one batch system: give --slurm or --batch, not both")
+    if not given["time"]:
+        raise click.UsageError(f"a pool needs the time of its jobs, as in: {_EXAMPLE}")
+    if not _MIN_TIME_S <= given["time"] <= _MAX_TIME_S:
+        raise click.UsageError(f"--time must be from {_MIN_TIME_S}s to a year, as in: {_EXAMPLE}")
+    count = given["slurm"] or given["batch"]
+    return PoolRequest(bool(given["slurm"]), count, int(given["time"]), given["setup"] or "", given["words"])
+
+
+def start_pool(
+    config: "Config",
+    request: PoolRequest,
+    options: Mapping[str, Sequence[str]],
+    local_words: Sequence[str],
+    python: str,
+    *,
+    is_dry: bool,
+) -> None:
+    """Save a pool, or change that of this name. `options` are the words for the nodes of its jobs, by option.
+    `local_words` are for the node here, if it must be started.
+
+    Raises:
+        UsageError: the options are wrong, or the batch system refuses them. Nothing was started or saved.
+    """
+    from meshflow.machines import batch
+    from meshflow.machines.job_script import job_script
+    from meshflow.machines.pools import put_pool
+    from meshflow.protocol.pools import PoolJob
+    from meshflow.protocol.structs import replace
+    from meshflow.session.connection.connect import open_mesh
+
+    pool = _new_pool(config, request, options, python)
+    name = pool.job_name(PoolJob(1))
+    if is_dry:
+        hint(f"each job is submitted like this, with the script on standard input: {batch.submit_command(pool, name)}")
+        click.echo(job_script(pool, name), nl=False)
+        return
+    if request.is_slurm:
+        batch.submit(pool, name, job_script(pool, name), ["--test-only"])
+    batch.list_jobs(pool)
+    host, key_file = _submitting_host(config, local_words)
+    with closing(open_mesh(config.settings)) as mesh:
+        pool = put_pool(mesh, replace(pool, host=host, template=replace(pool.template, key_file=key_file)))
+        echo(f"pool {pool.name}  up to {pool.max_jobs} jobs of {seconds(pool.template.time_s)}, while tasks wait")
+        _await_trial(mesh, pool)
+
+
+def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str) -> "Pool":
+    from meshflow.machines.pools import new_prefix
+    from meshflow.network.folder import pool_folder, state_path
+    from meshflow.protocol.pools import Pace, Pool, pool_text
+
+    name = options["--name"][-1] if "--name" in options else "slurm" if request.is_slurm else "batch"
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,31}", name):
+        raise UsageError(f"{name!r} cannot name a pool; expected a letter, and up to 31 letters, digits, '_' and '-'")
+    mesh, own = config.settings.mesh.name, config.settings.batch
+    pace = Pace(own.wait_s, own.submit_s, own.poll_s, own.timeout_s, own.max_pending)
+    folder, template = str(pool_folder(state_path(mesh, os.environ), name)), _template(config, request, options, python)
+    pool = Pool(name, new_prefix(name), mesh, socket.gethostname(), folder, request.max_jobs, template, pace)
+    try:
+        pool_text(pool)
+    except UnicodeEncodeError as problem:
+        raise UsageError(f"{problem.object!r} is not in UTF-8, so a pool cannot keep it") from None
+    return pool
+
+
+def _template(
+    config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str
+) -> "JobTemplate":
+    from meshflow.config.amounts import memory_bytes, offered_amounts
+    from meshflow.config.durations import seconds_of
+    from meshflow.core.lifetime import IDLE_S
+    from meshflow.machines import batch
+    from meshflow.network.folder import shared_key_path, state_path
+    from meshflow.protocol.pools import JobTemplate
+    from meshflow.protocol.resources import CPUS, GPUS, MEMORY, to_text
+
+    if "--lifetime" in options:
+        raise click.UsageError("the nodes of a pool live as long as their jobs; give only --time")
+    texts = {option: ",".join(options.get(option, ())[1::2]) for option in _OWN_OPTIONS}
+    queues = tuple(dict.fromkeys(filter(None, map(str.strip, (texts["--queues"] or "task").split(",")))))
+    if not queues or {"workflow", "dag"} & {*queues}:
+        raise click.UsageError("the nodes of a pool manage no runs, so --queues must name queues of tasks only")
+    amounts = offered_amounts(texts["--offers"].split(",") if texts["--offers"] else ())
+    amounts |= {CPUS: int(texts["--slots"] or 0), GPUS: int(texts["--gpus"] or 0)}
+    resources = to_text(amounts | {MEMORY: memory_bytes(texts["--memory"]) if texts["--memory"] else 0})
+    own, mesh = config.settings.batch, config.settings.mesh
+    commands = (
+        batch.slurm_commands(resources, request.words) if request.is_slurm else (own.submit, own.list, own.cancel)
+    )
+    if missing := [key for key, text in zip(("submit", "list", "cancel"), commands, strict=True) if not text.strip()]:
+        keys = ", ".join(f"'batch.{key}'" for key in missing)
+        raise UsageError(f"--batch needs the commands of your batch system, but the settings lack {keys}")
+    passed = {option: words for option, words in options.items() if option not in _OWN_OPTIONS}
+    if texts["--gpus"] == "0":
+        passed["--gpus"] = options["--gpus"]
+    return JobTemplate(
+        time_s=request.time_s,
+        idle_s=seconds_of(texts["--idle"]) or IDLE_S,
+        queues=queues,
+        resources=resources,
+        commands=commands,
+        words=request.words,
+        variables=batch.saved_variables(os.environ),
+        setup=request.setup,
+        python=python or sys.executable,
+        node_words=tuple(word for words in passed.values() for word in words),
+        working_folder=os.getcwd(),
+        config_file=str(config.path.absolute()) if config.path else "",
+        key_file=mesh.key_file or str(shared_key_path(state_path(mesh.name, os.environ))),
+    )
+
+
+def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str, str]:
+    """The host with a node that can submit, and its key file. On another login node, that is the mesh's old host."""
+    from meshflow.core.pools import SINCE_BUILD
+    from meshflow.machines.local_node import ensure_local_node
+    from meshflow.network.folder import find_key, runtime_folder, state_path
+    from meshflow.session.connection.connect import open_mesh
+    from meshflow.session.connection.mesh import NoMesh
+
+    own = config.settings.mesh
+    runtime = runtime_folder(own.name, os.environ)
+    if not runtime.peers() and not own.join:
+        with suppress(NoMesh), closing(open_mesh(config.settings)) as mesh:
+            for report in mesh.nodes():
+                if report.status is not None and report.member.pools:
+                    key = find_key(runtime, state_path(own.name, os.environ), own.key_file)
+                    return report.member.host, os.path.realpath(key.path)
+    local = ensure_local_node(config, ["--queues", "workflow,dag", *local_words])
+    if local.member.build < SINCE_BUILD or not local.member.may_own:
+        raise UsageError(
+            f"node {local.member.name} of this host cannot submit jobs, because it is older or about to end; "
+            f"stop it, and repeat this: meshflow stop {local.member.name}"
+        )
+    if local.is_new:
+        echo(f"here  started  node {local.member.name}  {local.member.address}  queues workflow,dag")
+    return local.member.host, os.path.realpath(local.key_file)
+
+
+def _await_trial(mesh: "Mesh", saved: "Pool") -> None:
+    """Wait until the mesh knows the pool, and until its trial job is submitted if it gets one now."""
+    from meshflow.core.pools import offer_of
+    from meshflow.machines.pools import read_pools
+    from meshflow.protocol.pools import Phase
+
+    has_trial, give_up_at = not saved.measured and len(saved.jobs) < saved.max_jobs, mesh.now() + _START_S
+    while mesh.now() < give_up_at:
+        pool = next((each for each in read_pools(mesh) if each.name == saved.name), saved)
+        if pool.problem:
+            raise MeshflowError(f"{pool.problem}; the pool tries again, until: meshflow down {pool.name}")
+        trials = [job for job in pool.jobs if job.number >= pool.first_number and job.phase is not Phase.UNCONFIRMED]
+        own = offer_of(saved)
+        offers = [each for report in mesh.nodes() for each in report.member.pools if each.name == pool.name]
+        is_known = any((each.queues, each.is_paused) == (own.queues, False) for each in offers)
+        is_current = any(each.resources in (own.resources, offer_of(pool).resources) for each in offers)
+        if is_known and is_current and (trials or not has_trial):
+            if has_trial:
+                hint(f"job {pool.job_name(trials[0])} is a trial; see whether it joins: meshflow nodes")
+            return
+        mesh.sleep(_POLL_S)
+    hint("warning: the pool has submitted no job yet; see why: meshflow status")
+
+
+def stop_pools(config: "Config", names: Sequence[str], *, at_once: bool) -> dict[str, str | MeshflowError]:
+    """Remove those of the pools that have these names, or all if there is no name, and wait for their running tasks.
+    Returns what has become of each. With `at_once`, their jobs are cancelled instead."""
+    from meshflow.network.folder import pool_addresses, runtime_folder, state_path
+    from meshflow.session.connection.connect import local_store, open_mesh
+    from meshflow.session.connection.mesh import NoMesh
+    from meshflow.session.runs.explanation import store_error_of
+
+    own = config.settings.mesh
+    has_folders = bool(pool_addresses(state_path(own.name, os.environ)))
+    if not (has_folders or own.join or runtime_folder(own.name, os.environ).peers()):
+        return {}
+    with suppress(NoMesh), closing(open_mesh(config.settings)) as mesh:
+        reports = mesh.nodes()
+        if not (error := store_error_of(reports)):
+            return _stop_each(mesh, mesh, own.name, names, at_once=at_once)
+        known = [pool.name for report in reports for pool in report.member.pools if not names or pool.name in names]
+        return {
+            name: MeshflowError(f"pool {name!r} stays, because the store does not answer: {error}") for name in known
+        }
+    if not has_folders or (store := local_store(config, os.environ, create=False)) is None:
+        return {}
+    with closing(store):  # No node is up, but the pools would go on with the next one.
+        return _stop_each(store, None, own.name, names, at_once=at_once)
+
+
+def _stop_each(
+    store: "Store", mesh: "Mesh | None", mesh_name: str, names: Sequence[str], *, at_once: bool
+) -> dict[str, str | MeshflowError]:
+    from meshflow.machines.pools import PoolCloser, read_pools
+
+    results: dict[str, str | MeshflowError] = {}
+    closer = PoolCloser(store, mesh, at_once=at_once)
+    for name in [pool.name for pool in read_pools(store) if not names or pool.name in names]:
+        try:
+            results[name] = "; ".join(filter(None, ("stopped", closer.stop(name, mesh_name))))
+        except MeshflowError as problem:
+            results[name] = MeshflowError(f"pool {name!r} starts no more jobs, but some may be left: {problem}")
+    closer.wait(hint)
+    return results

@@ -1,0 +1,97 @@
+"""The state of pools and of their jobs, and what a person must do for them."""
+
+from collections.abc import Sequence
+
+from meshflow.core.pools import MAX_FAILURES, is_paused, offer_of, submitter_of
+from meshflow.protocol.member import Status
+from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
+from meshflow.protocol.resources import MAX_AMOUNT, amounts_of, to_text
+from meshflow.protocol.structs import Struct
+from meshflow.views.nodes import NodeReport, Problem
+
+
+class JobReport(Struct):
+    """A batch job."""
+
+    name: str
+    """Also that of its node."""
+    id: str
+    state: str
+    """`joined` while its node is up, and then `ending`; before, the word of the batch system, or `submitted`."""
+    reason: str
+    """That of the batch system."""
+
+
+class PoolReport(Struct):
+    """A pool."""
+
+    pool: Pool
+    node: str
+    """The name of the node that submits its jobs; empty: there is none."""
+    jobs: tuple[JobReport, ...]
+
+    @property
+    def state(self) -> str:
+        """`active`, `paused` after failures, `closing`, or `inactive` without a node."""
+        if self.pool.is_closed:
+            return "closing"
+        return "inactive" if not self.node else "paused" if is_paused(self.pool) else "active"
+
+    @property
+    def resources(self) -> str:
+        """What each job has for tasks, as far as this is known (`protocol/resources.py`)."""
+        amounts = amounts_of(offer_of(self.pool).resources)
+        return to_text({name: count for name, count in amounts.items() if count != MAX_AMOUNT})
+
+
+def pool_reports(pools: Sequence[Pool], reports: Sequence[NodeReport]) -> list[PoolReport]:
+    """These pools in a mesh with these nodes."""
+    living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
+    names = {member.id: member.name for member in living}
+    up = set(names.values())
+    return [
+        PoolReport(pool, names[node] if node else "", tuple(_job_report(pool, job, up) for job in pool.jobs))
+        for pool in pools
+        for node in [submitter_of(pool, living)]
+    ]
+
+
+def _job_report(pool: Pool, job: PoolJob, up: set[str]) -> JobReport:
+    if (name := pool.job_name(job)) in up:
+        return JobReport(name, job.id, "joined", "")
+    if job.phase is Phase.PENDING:
+        return JobReport(name, job.id, job.state.lower() or "submitted", job.reason)
+    return JobReport(name, job.id, "unconfirmed" if job.phase is Phase.UNCONFIRMED else "ending", "")
+
+
+def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
+    """The problems of these pools."""
+    found = []
+    for report in reports:
+        pool, subject = report.pool, f"pool {report.pool.name!r}"
+        if not report.node:
+            text = f"{subject} starts no jobs, because no node of mesh {pool.mesh!r} is up on {pool.host}"
+            found.append(Problem("pool_without_node", text, f"repeat its meshflow up, or: meshflow down {pool.name}"))
+        elif is_paused(pool):
+            text = f"{subject} is paused after {MAX_FAILURES} failed jobs; {_failure_text(pool, pool.failures[-1])}"
+            found.append(Problem("pool_paused", text, "correct this, and repeat its meshflow up", _output(pool)))
+        elif pool.failures and not pool.measured:
+            text = f"{subject} tries another job; {_failure_text(pool, pool.failures[-1])}"
+            found.append(Problem("pool_job_failed", text, "", _output(pool)))
+        if report.node and pool.problem:
+            found.append(Problem("batch_error", f"{subject} tries again later: {pool.problem}"))
+    return found
+
+
+def _failure_text(pool: Pool, failure: Failure) -> str:
+    name = pool.job_name(failure.job)
+    if failure.job.phase is Phase.UNUSED:
+        return f"the node of {name} took none of the tasks that waited for it"
+    hint = "" if failure.output else f", and wrote no output; compute nodes must share the folder {pool.folder}"
+    return f"{name} ended without joining the mesh{hint}"
+
+
+def _output(pool: Pool) -> tuple[str, ...]:
+    """That of the last failures, unless it is the same."""
+    outputs = {failure.output: pool.job_name(failure.job) for failure in pool.failures}
+    return tuple(f"{name}: {line}" for output, name in outputs.items() for line in output)

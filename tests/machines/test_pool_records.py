@@ -1,0 +1,138 @@
+"""Pools in a store, and the commands and scripts of their jobs."""
+
+import os
+import socket
+import subprocess
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from meshflow.core.pools import Listed, is_paused
+from meshflow.core.upkeep.cleaner import Rule
+from meshflow.machines import batch
+from meshflow.machines.job_script import job_script, last_output, write_addresses
+from meshflow.machines.pools import PoolCloser, claim, put_pool, read_pools, save
+from meshflow.network.folder import pool_addresses
+from meshflow.protocol.pools import Failure, JobTemplate, Pace, Pool, PoolJob
+from meshflow.protocol.requests import ListRuns
+from meshflow.session.runs.gc import clean
+from meshflow.store.export import import_items
+from meshflow.store.memory import MemoryStore
+from meshflow.store.sqlite import SqliteStore
+from meshflow.store.sqlite_export import export_file
+
+ODD = 'it\'s $(touch oops) "{x}" %j'
+
+
+def pool(folder: Path, **template: Any) -> Pool:
+    own = JobTemplate(90, 300.0, working_folder=str(folder), **template)
+    return Pool("p", "p-abc-", "m", socket.gethostname(), str(folder / "pools/p"), 2, own, Pace(30, 10, 60, 60, 4))
+
+
+def test_only_the_last_claimant_can_save(tmp_path: Path) -> None:
+    put_pool(store := MemoryStore(), own := pool(tmp_path))
+    first, second = claim(store, "p"), claim(store, "p")
+    assert first is not None
+    assert second is not None
+    assert (save(store, first[0], replace(own, max_jobs=8)), save(store, second[0], replace(own, max_jobs=9))) == (
+        False,
+        True,
+    )
+    assert [each.max_jobs for each in read_pools(store)] == [9]
+
+
+def test_a_changed_pool_keeps_its_jobs_and_a_paused_one_tries_again(tmp_path: Path) -> None:
+    old = replace(pool(tmp_path), jobs=(PoolJob(4),), next_number=5, measured="cpus=2")
+    new = replace(pool(tmp_path), prefix="p-new-", max_jobs=7)
+
+    def change(old: Pool, new: Pool) -> Pool:
+        put_pool(store := MemoryStore(), old)
+        assert [put_pool(store, new)] == read_pools(store)
+        return read_pools(store)[0]
+
+    assert change(old, new) == replace(old, max_jobs=7)
+    longer = replace(new, template=replace(new.template, time_s=600))
+    assert change(old, longer) == replace(longer, prefix=old.prefix, jobs=old.jobs, next_number=5, first_number=5)
+    resumed = change(replace(old, failures=(Failure(PoolJob(1)),) * 3), new)
+    assert (is_paused(resumed), resumed.measured) == (False, "")
+    assert change(replace(old, mesh="original"), new) == new
+
+
+def test_a_pool_is_no_run_and_outlives_cleaning_and_a_restore(tmp_path: Path) -> None:
+    with closing(SqliteStore(tmp_path / "store.sqlite")) as store:
+        own = put_pool(store, pool(tmp_path, setup=ODD))
+        for at in (4e9, 5e9):
+            clean(store.perform, [Rule(at), Rule(keep=0)], at, lambda _: None, clears_cache=True)
+        assert store.perform([ListRuns(workflows_only=True), ListRuns(is_open=True)]) == [(), ()]
+        imported = import_items(restored := MemoryStore(), export_file(tmp_path / "store.sqlite"))
+    assert (read_pools(restored), imported.added_count) == ([own], 0)
+
+
+@pytest.mark.parametrize(("mesh", "cancelled"), [("m", "11 13\n"), ("copy", "")])
+def test_down_cancels_the_jobs_of_its_own_pool_only(tmp_path: Path, mesh: str, cancelled: str) -> None:
+    commands = "", "printf '11 p-abc-1\\n12 p-def-1\\n13 p-abc-7\\n14 thesis\\n'", 'echo "$@" >cancelled'
+    (tmp_path / "cancelled").touch()
+    own = put_pool(store := MemoryStore(), replace(pool(tmp_path, commands=commands), jobs=(PoolJob(1),)))
+    write_addresses(own, "0.0.0.0 tcp://192.0.2.1:1,tcp://192.0.2.2:2\n")
+    assert pool_addresses(tmp_path) == ["tcp://192.0.2.1:1", "tcp://192.0.2.2:2"]
+    assert PoolCloser(store, None).stop("p", mesh) == ""
+    assert (read_pools(store), (tmp_path / "cancelled").read_text()) == ([], cancelled)
+    assert (tmp_path / "pools").exists() == (not cancelled)
+
+
+def test_commands_get_their_facts_and_the_words_of_the_user_as_text(tmp_path: Path) -> None:
+    commands = (
+        'cat >script; printf "%s\\n" >got "$name" "$time" "$minutes" "$memory_mb"',
+        "echo 7.a n Q no free cpus",
+        "",
+    )
+    own = pool(tmp_path, commands=commands, words=("-A", ODD), resources="memory=1048577")
+    batch.submit(own, "p-abc-1", "the script")
+    assert (tmp_path / "got").read_text().splitlines() == ["p-abc-1", "0:01:30", "2", "2", "-A", ODD]
+    assert (tmp_path / "script").read_text() == "the script"
+    assert batch.list_jobs(own) == [Listed("7.a", "n", "Q", "no free cpus")]
+
+
+def test_a_command_that_hangs_or_is_missing_fails_with_its_name(tmp_path: Path) -> None:
+    own = pool(tmp_path, commands=("qsub-that-is-missing", "sleep 600 | cat", ""))
+    with pytest.raises(batch.BatchFailed, match=r"exit code 127: qsub-that-is-missing: .*not found"):
+        batch.submit(own, "p-abc-1", "")
+    with pytest.raises(batch.BatchFailed, match=r"sleep did not end within 0\.05 s"):
+        batch.list_jobs(replace(own, pace=replace(own.pace, timeout_s=0.05)))
+
+
+def test_jobs_inherit_neither_an_enclosing_job_nor_passwords(tmp_path: Path) -> None:
+    kept = {"SLURM_CONF": "a", "SBATCH_ACCOUNT": "b", "MESHFLOW_LIBRARIES": "c", "PATH": "old"}
+    others = [
+        "SLURM_JOB_ID",
+        "SLURM_MEM_PER_CPU",
+        "SQUEUE_STATES",
+        "CUDA_VISIBLE_DEVICES",
+        "TMPDIR",
+        "MESHFLOW_STORE__URL",
+    ]
+    own = pool(tmp_path, variables={"PATH": "new"})
+    assert batch.environment_of(own, kept | dict.fromkeys(others, "1")) == kept | {"PATH": "new"}
+
+
+def test_the_script_starts_a_guest_with_its_own_folders_and_the_current_addresses(tmp_path: Path) -> None:
+    (folder := tmp_path / ODD.replace("/", "")).mkdir()
+    (python := folder / "python").write_text(
+        '#!/bin/sh\necho "$MESHFLOW_MESH__JOIN $FROM_SETUP $MESHFLOW_STATE_DIR $*"\n'
+    )
+    python.chmod(0o755)
+    own = pool(folder, python=str(python), setup="export FROM_SETUP='yes'", resources="cpus=2 detector=1")
+    script, environment = (
+        job_script(own, "p-abc-1"),
+        {"HOME": str(tmp_path), "TMPDIR": str(tmp_path), "PATH": os.defpath},
+    )
+    write_addresses(own, "0.0.0.0 tcp://192.0.2.1:1\n")
+    subprocess.run(["bash"], input=script, text=True, env=environment, check=True)
+    (line,) = last_output(own, "p-abc-1")
+    assert line.startswith(f"tcp://192.0.2.1:1 yes {tmp_path}/tmp.")
+    assert " --bind 0.0.0.0 --lifetime " in line
+    assert line.endswith("s --idle 300s --queues task --slots 2 --offers detector=1")
+    assert [path.name for path in tmp_path.iterdir()] == [folder.name]

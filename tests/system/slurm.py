@@ -1,0 +1,147 @@
+"""A real Slurm on two hosts that are network namespaces: `slurmctld` on the login host, and `slurmd` on the other.
+
+It has its own configuration, key and folders. Each host's processes are in a process namespace that ends with a pipe of
+this process, so that no daemon or job outlives the tests.
+"""
+
+import os
+import secrets
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.patience import PATIENCE_S
+from tests.skips import needs
+from tests.system.network import ADDRESSES
+from tests.system.real_mesh import eventually
+
+_PATH = f"{os.environ.get('PATH', '')}:/usr/sbin"
+_PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "squeue", "scancel", "unshare")
+
+_CONFIGURATION = """\
+ClusterName=test
+SlurmctldHost=login({login})
+SlurmUser=root
+AuthInfo=socket={folder}/munge.socket
+StateSaveLocation={folder}
+SlurmdSpoolDir={folder}
+SlurmctldPidFile={folder}/slurmctld.pid
+SlurmdPidFile={folder}/slurmd.pid
+SlurmctldLogFile={folder}/slurmctld.log
+SlurmdLogFile={folder}/slurmd.log
+MailProg=/bin/true
+MpiDefault=none
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+SelectType=select/cons_tres
+SelectTypeParameters=CR_CPU
+SchedulerParameters=batch_sched_delay=0,sched_interval=1
+SlurmdParameters=config_overrides
+ReturnToService=2
+MessageTimeout=60
+KillWait=5
+MinJobAge=3600
+NodeName=compute NodeAddr={compute} CPUs=8 RealMemory=4000
+PartitionName=short Nodes=compute Default=YES MaxTime=60 State=UP
+PartitionName=closed Nodes=compute State=DOWN
+"""
+
+_COUNTING = """\
+#!/bin/sh
+echo "{name} $*" >>{folder}/calls
+{program} "$@" || exit
+if rm {folder}/{name}.hangs 2>/dev/null; then while [ -d {folder} ]; do sleep 1; done; fi
+"""
+
+
+class Slurm:
+    """The cluster whose login host is the namespace `login`."""
+
+    def __init__(self, folder: Path, login: str) -> None:
+        self.folder = folder
+        self.prefix = ["ip", "netns", "exec", login]
+        """What goes before a command on the login host."""
+        self._own = {"SLURM_CONF": str(folder / "slurm.conf"), "PATH": _PATH}
+        self.environment = {**self._own, "PATH": f"{folder / 'bin'}:{_PATH}"}
+        """With this, `sbatch` and `squeue` are counted."""
+        (folder / "bin").mkdir()
+        (folder / "calls").touch()
+        for name in ("sbatch", "squeue"):
+            script = folder / "bin" / name
+            script.write_text(_COUNTING.format(name=name, folder=folder, program=shutil.which(name, path=_PATH)))
+            script.chmod(0o755)
+
+    def run(self, *command: str) -> str:
+        """The output of a command of Slurm, which is not counted."""
+        done = subprocess.run([*self.prefix, *command], env=self._own, capture_output=True, timeout=PATIENCE_S)
+        return done.stdout.decode()
+
+    def jobs(self, states: str = "PENDING,RUNNING,COMPLETING") -> list[tuple[str, str]]:
+        """The ids and names of the jobs."""
+        lines = self.run("squeue", "--noheader", f"--states={states}", "--format=%i %j").splitlines()
+        return [(id, name) for id, name in map(str.split, lines)]
+
+    def calls(self, name: str) -> list[str]:
+        """The counted calls of a command."""
+        return [line for line in (self.folder / "calls").read_text().splitlines() if line.startswith(name)]
+
+    def hang_once(self, name: str) -> None:
+        """The next counted call of a command does its work, but ends only with the cluster."""
+        (self.folder / f"{name}.hangs").touch()
+
+    def logs(self) -> str:
+        """The ends of the daemons' logs."""
+        return "\n".join(path.read_text("utf-8", "replace")[-3000:] for path in self.folder.glob("*.log"))
+
+
+@contextmanager
+def running_slurm(hosts: Sequence[str]) -> Iterator[Slurm]:
+    """A cluster on two `hosts`. The test is skipped if there can be none."""
+    if missing := [name for name in _PROGRAMS if shutil.which(name, path=_PATH) is None]:
+        pytest.skip(needs("slurm", f"{missing[0]} is not installed"))
+    with ExitStack() as opened:
+        folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="slurm-")))  # Sockets need short paths.
+        folder.chmod(0o755)
+        (folder / "slurm.conf").write_text(
+            _CONFIGURATION.format(folder=folder, login=ADDRESSES[0], compute=ADDRESSES[1])
+        )
+        (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # The other would ask systemd. Neither is used.
+        (folder / "munge.key").write_bytes(secrets.token_bytes(64))
+        (folder / "munge.key").chmod(0o600)
+        slurm = Slurm(folder, hosts[0])
+        files = " ".join(f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "log", "seed"))
+        munge = f"munged --force --socket={folder}/munge.socket {files} && touch {folder}/has-munge"
+        login = _start(opened, slurm, hosts[0], "login", f"{munge} && slurmctld -D")
+        eventually(lambda: (folder / "has-munge").exists() or login.poll() is not None, "munged has started")
+        daemons = [login, _start(opened, slurm, hosts[1], "compute", "slurmd -D")]
+
+        def has_ended() -> bool:
+            return any(each.poll() is not None for each in daemons)
+
+        eventually(lambda: has_ended() or "idle" in slurm.run("sinfo", "--noheader", "--format=%T").split(), "Slurm")
+        if has_ended():
+            pytest.skip(needs("slurm", f"it cannot start here: {slurm.logs()[-500:]}"))
+        try:
+            yield slurm
+        finally:
+            print(slurm.logs())  # pytest shows it if the test failed
+
+
+def _start(opened: ExitStack, slurm: Slurm, namespace: str, name: str, command: str) -> "subprocess.Popen[bytes]":
+    """The first process of the namespace ends with the command, or with its standard input."""
+    script = f"echo {name} >/proc/sys/kernel/hostname; trap exit USR1; {{ {command}; kill -USR1 1; }} & read -r _"
+    own = ["unshare", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-c", script]
+    with (slurm.folder / f"{name}.log").open("wb") as log:
+        process = subprocess.Popen(
+            ["ip", "netns", "exec", namespace, *own],
+            stdin=subprocess.PIPE,
+            stdout=log,
+            stderr=log,
+            env=slurm.environment,
+        )
+    return opened.enter_context(process)

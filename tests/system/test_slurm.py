@@ -1,0 +1,186 @@
+"""Pools on a real Slurm, whose compute node is another host."""
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.skips import STRESS
+from tests.system.conftest import MakeMesh
+from tests.system.network import ADDRESSES
+from tests.system.real_mesh import RealMesh, eventually
+from tests.system.slurm import Slurm, running_slurm
+
+pytestmark = [pytest.mark.system, STRESS]
+
+SUBMIT_S, POLL_S = 2, 4
+
+SURVEY = """\
+import os, time
+from meshflow import task, workflow
+
+@task
+def square(x):
+    if not os.path.exists(os.path.join(os.environ["MESHFLOW_TEST_FOLDER"], "hurry")):
+        time.sleep(4)
+    return x * x
+
+@task
+def total(squares):
+    return sum(squares)
+
+@workflow
+def survey():
+    return total(square.map(list(range(200))))
+"""
+
+UNFIT = """\
+from meshflow import task, workflow
+
+@task(duration="2h")
+def long():
+    pass
+
+@task(at_most_once=True)
+def once():
+    pass
+
+@task(queue="other")
+def other():
+    pass
+
+@workflow
+def unfit():
+    long(), once(), other()
+"""
+
+
+@pytest.fixture
+def slurm(hosts: list[str]) -> Iterator[Slurm]:
+    with running_slurm(hosts) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def login(slurm: Slurm, make_mesh: MakeMesh) -> RealMesh:
+    """The login host with a node that runs no tasks. It is within a job, whose variables must not be passed on."""
+    pace = {"WAIT_S": 1, "SUBMIT_S": SUBMIT_S, "POLL_S": POLL_S, "TIMEOUT_S": 15}
+    variables = {f"MESHFLOW_BATCH__{name}": str(value) for name, value in pace.items()}
+    variables |= {"SLURM_JOB_ID": "77", "SLURM_MEM_PER_CPU": "1", "SQUEUE_PARTITION": "none"}
+    mesh = make_mesh(prefix=slurm.prefix, environment=slurm.environment | variables)
+    succeed(mesh, "key", "make")
+    start_node(mesh)
+    return mesh
+
+
+def start_node(mesh: RealMesh) -> None:
+    mesh.start("login", ("workflow", "dag"), 1, "--bind", ADDRESSES[0])
+    mesh.await_ready()
+
+
+def succeed(mesh: RealMesh, *arguments: str) -> str:
+    done = mesh.cli(*arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout + done.stderr
+
+
+def ask(mesh: RealMesh, *arguments: str) -> Any:
+    return json.loads(mesh.cli(*arguments, "-o", "json").stdout)
+
+
+def busy_guests(mesh: RealMesh) -> list[str]:
+    return [node["name"] for node in ask(mesh, "nodes")["items"] if node["running"]]
+
+
+def outputs(mesh: RealMesh) -> str:
+    return "".join(path.read_text() for path in mesh.folder.glob("state/*/pools/*/*.out"))
+
+
+def test_a_run_ends_right_while_jobs_expire_and_are_cancelled_and_their_node_is_killed(
+    slurm: Slurm, login: RealMesh
+) -> None:
+    began_at = time.monotonic()
+    succeed(login, "up", "--slurm", "3", "--time", "40s", "--idle", "6s", "--slots", "2", "--", "-p", "short")
+    warnings = succeed(login, "submit", str(login.write("unfit.py", UNFIT)))
+    assert "task 'long' needs 2 h of time, but the nearest node, in a job of pool 'slurm', has" in warnings
+    slurm.hang_once("sbatch")
+    submitted = login.cli("submit", str(login.write("survey.py", SURVEY)))
+    run = submitted.stdout.strip()
+    assert "wait" not in submitted.stderr
+
+    # The second job is in Slurm, but its `sbatch` has not ended, when the node dies.
+    eventually(lambda: not (slurm.folder / "sbatch.hangs").exists(), "sbatch hangs")
+    login.kill("login")
+    start_node(login)
+    eventually(lambda: len(busy_guests(login)) == 3, "three jobs work")
+
+    def cancel_one(*options: str) -> None:
+        names = eventually(lambda: busy_guests(login), "a job works")
+        slurm.run("scancel", *options, f"--name={names[-1]}")
+        eventually(lambda: names[-1] not in busy_guests(login), "its node is gone")
+
+    id = eventually(lambda: slurm.jobs("RUNNING"), "a job runs")[-1][0]
+    shown = slurm.run("scontrol", "show", "job", id) + slurm.run("scontrol", "write", "batch_script", id, "-")
+    assert "--key-file" in shown
+    assert (login.folder / "state/default/mesh.key").read_text().split()[-1] not in shown
+    cancel_one()
+    cancel_one("--signal=KILL", "--full")
+    eventually(lambda: "because its time ends" in outputs(login), "a job has expired")
+    assert "was lost" in login.logs()
+    login.write("hurry", "")
+    eventually(lambda: ask(login, "status", run)["state"] not in ("queued", "running"), "the run has ended")
+    assert succeed(login, "result", run).strip() == str(sum(x * x for x in range(200)))
+
+    # The other run still waits, and gets no job.
+    eventually(lambda: not slurm.jobs() and not ask(login, "nodes")["pools"][0]["jobs"], "the idle jobs have left")
+    calls = slurm.calls("")
+    assert "at_most_once only if it has a duration" in succeed(login, "explain", "unfit")
+    assert "stopped" in succeed(login, "down", "slurm")
+    assert slurm.calls("") == calls
+
+    names = [call.split()[1].removeprefix("--job-name=") for call in slurm.calls("sbatch") if "--test-only" not in call]
+    assert len(names) == len(set(names))
+    assert most_at_once(slurm) == 3
+    took_s = time.monotonic() - began_at
+    print(f"{len(names)} jobs and {len(slurm.calls('squeue'))} lists in {took_s:.0f} s")
+    assert len(names) <= 2 + 3 * (1 + took_s / 30), "each replaces one that was cancelled or has expired"
+    assert len(slurm.calls("squeue")) <= 3 + took_s / POLL_S, "up asks once, and each node at its start"
+    assert ask(login, "nodes")["pools"] == []
+    assert not [*login.folder.glob("state/*/pools")]
+
+
+def most_at_once(slurm: Slurm) -> int:
+    """The largest number of jobs that Slurm has had at one time."""
+    times = [line.split() for line in slurm.run("squeue", "--noheader", "--states=all", "--format=%V %e").splitlines()]
+    return max(sum(began <= at < ended for began, ended in times) for at, _ in times)
+
+
+def test_pools_show_why_their_jobs_fail_or_wait(slurm: Slurm, login: RealMesh) -> None:
+    refused = login.cli("up", "--slurm", "1", "--time", "1m", "--", "-p", "nowhere")
+    assert (refused.returncode, "invalid partition" in refused.stderr) == (2, True)
+    assert ask(login, "nodes")["pools"] == []
+
+    login.environment |= {
+        "MESHFLOW_BATCH__SUBMIT": 'sbatch -J "$name" -t "$minutes" -o /dev/null',
+        "MESHFLOW_BATCH__LIST": "squeue -h -o '%i %j'",
+        "MESHFLOW_BATCH__CANCEL": "scancel",
+    }
+    broken = ["up", "--batch", "2", "--time", "1m", "--queues", "big", "--setup"]
+    succeed(login, *broken, "echo no such module; false")
+    succeed(login, "up", "--slurm", "2", "--name", "closed", "--time", "1m", "--gpus", "0", "--", "-p", "closed")
+    succeed(login, "submit", "simple")
+    reason = "pool 'closed' has submitted a job, which is pending (PartitionDown)"
+    eventually(lambda: reason in succeed(login, "explain", "simple"), "the reason is Slurm's")
+    assert "PartitionDown" in succeed(login, "nodes")
+
+    eventually(lambda: "is paused after 3 failed jobs" in succeed(login, "status"), "the pool is paused")
+    assert ": no such module" in succeed(login, "status")
+    assert [each["code"] for each in ask(login, "status")["warnings"]] == ["pool_paused"]
+    assert len([call for call in slurm.calls("sbatch") if "-J batch-" in call]) == 3
+
+    succeed(login, *broken, "true")
+    eventually(lambda: "joined" in succeed(login, "nodes"), "the next trial has joined")
+    assert succeed(login, "down").count("stopped") == 2
+    eventually(lambda: not slurm.jobs(), "all jobs have ended")
