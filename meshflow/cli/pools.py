@@ -202,6 +202,7 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
     """The host with a node that can submit, and its key file. On another login node, that is the mesh's old host."""
     from meshflow.core.pools import SINCE_BUILD
     from meshflow.machines.local_node import ensure_local_node
+    from meshflow.machines.node_process import kills_at_logout
     from meshflow.network.folder import find_key, runtime_folder, state_path
     from meshflow.session.connection.connect import open_mesh
     from meshflow.session.connection.mesh import NoMesh
@@ -222,6 +223,11 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
         )
     if local.is_new:
         echo(f"here  started  node {local.member.name}  {local.member.address}  queues workflow,dag")
+        if kills_at_logout():
+            hint(
+                "warning: this host ends the processes of users who log out (KillUserProcesses), and the pool needs "
+                "its node; run that as a service: meshflow deploy systemd"
+            )
     return local.member.host, os.path.realpath(local.key_file)
 
 

@@ -187,6 +187,12 @@ class Scaler:
         self._list_at = now + _pause_s(self._pace.poll_s, self._list_errors)
         self.pool = replace(self.pool, problem=problem)
 
+    def needs_status(self, members: Sequence[Member]) -> list[Member]:
+        """The nodes to ask for `observe`: those that may own tasks, and those of this pool that have had none yet."""
+        working = {job.number: None for job in self.pool.jobs if job.phase is Phase.WORKING}
+        numbered = [(self.pool.number_of(member.name), member) for member in members]
+        return [each for number, each in numbered if not each.is_guest or not (number is None or number in working)]
+
     def observe(self, nodes: Sequence[tuple[Member, NodeStatus | None]], wanted: int, now: float) -> list[str]:
         """Take note of the living nodes with their answers, and of the pool's part of `jobs_wanted`. Returns the ids of
         the jobs to cancel."""

@@ -105,12 +105,12 @@ class Submitter:
                 self._scaler.list_failed(str(problem), time.monotonic())
 
     def _nodes(self) -> list[tuple[Member, NodeStatus | None]]:
-        """The living nodes with their answers, the own one first."""
+        """The living nodes, the own one first. Each answer lists all members, so only those are asked that matter."""
         own = [*self._mesh.ask_each(self._me, _ask_status).values()]
         if not own or not isinstance(status := own[0], NodeStatus):
             raise UsageError("its node does not answer")
         others = [member for member in status.members if is_living(member) and member.id != status.member.id]
-        answers = self._mesh.ask_each(others, _ask_status)
+        answers = self._mesh.ask_each(self._scaler.needs_status(others), _ask_status)
         statuses = {node: answer for node, answer in answers.items() if isinstance(answer, NodeStatus)}
         reports = [NodeReport.of(member, statuses.get(member.id)) for member in others]
         return [(status.member, status), *((report.member, report.status) for report in reports)]

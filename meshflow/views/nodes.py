@@ -4,7 +4,6 @@ hosts that must not fail."""
 from collections import Counter
 from collections.abc import Sequence
 
-from meshflow.core.dispatch.dispatch import permanent, plain_queue
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status
@@ -148,6 +147,8 @@ def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecor
 
 
 def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[Problem]:
+    from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Every client imports this module.
+
     able = [member for member in living if not member.is_draining]
     served = {queue for member in able for queue in (*member.queues, *member.pool_queues)}
     served |= {permanent(queue) for member in able if not member.is_guest for queue in member.queues}

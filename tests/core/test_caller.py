@@ -8,9 +8,11 @@ from meshflow.core.caller.outcomes import CallResults
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, OpenCalls
 from meshflow.protocol.jobs import BatchJob
+from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Returned, Work
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.structs import replace
 from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, RUN, member
 from tests.core.calling import CALLS, CODE, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
@@ -263,3 +265,11 @@ def test_open_calls_are_reported_to_one_node_until_they_end() -> None:
     calling.caller.cancel(calls)
     calling.flush(2.0)
     assert ([ack.calls for ack in calling.pop(ANN)], calling.sent) == ([()], [])
+
+
+def test_open_calls_are_reported_with_their_needs_to_a_node_with_pools() -> None:
+    calling = Calling(report_s=1.0)
+    calling.caller.set_members([member(ANN), member(BOB, pools=(PoolOffer("p", ("task",), "cpus=1", ""),))])
+    calling.add(b"1", b"2", function=replace(GPU, needs="gpus=4"))
+    calling.flush(0.5)
+    assert [ack.calls for ack in calling.pop(BOB)] == [(OpenCalls(CALLS, GPU.name, GPU.queue, 0, 2, "gpus=4"),)]

@@ -102,12 +102,12 @@ class Cluster:
         for id in () if dies else spare:
             del self.jobs[id.removeprefix("id ")]
 
-    def _nodes(self) -> list[tuple[Member, NodeStatus]]:
+    def _nodes(self) -> list[tuple[Member, NodeStatus | None]]:
         has = {"resources": f"cpus=4 memory={GB}", "lifetime_s": self.lifetime_s}
-        members = [(Member(NodeId(name), name, name=name, **has), state) for name, state in self.jobs.items()]
-        return [
-            (each, status(each, done_count=int(state == "working"))) for each, state in members if state != "pending"
-        ]
+        up = [Member(NodeId(name), name, name=name, **has) for name, state in self.jobs.items() if state != "pending"]
+        asked = self.scaler.needs_status(up)
+        done = {each: int(self.jobs[each.name] == "working") for each in asked}
+        return [(each, status(each, done_count=done[each]) if each in done else None) for each in up]
 
 
 def after_trial(**fields: Any) -> Cluster:

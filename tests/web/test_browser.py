@@ -5,11 +5,14 @@ Each test also fails if the page writes an error to the console, or sends a requ
 
 import re
 import shutil
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from meshflow.machines.pools import PoolCloser, put_pool
+from meshflow.protocol.pools import Failure, JobTemplate, Pace, Phase, Pool, PoolJob
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
@@ -253,6 +256,21 @@ def test_a_form_submits_and_a_failed_run_is_retried(page: Page, mesh: RealMesh) 
     press(page, "Run them again")
     expect(page.locator("#state")).to_have_text("completed")
     expect(panel(page, "Run")).to_contain_text("Retry of")
+
+
+def test_a_pool_is_shown_with_its_jobs_and_the_output_of_failed_ones(page: Page, mesh: RealMesh) -> None:
+    template = JobTemplate(3600, 300.0, commands=("false", f"echo '7 p-abc-4 PENDING {EVIL}'", "true"))
+    job, failures = PoolJob(4, Phase.PENDING, "7", "PENDING", EVIL), (Failure(PoolJob(3), (EVIL,)),) * 3
+    place = "default", socket.gethostname(), str(mesh.work / "pools/p")
+    pool = Pool("p", "p-abc-", *place, 2, template, Pace(30, 10, 60, 60, 4), (job,), 5, failures=failures)
+    put_pool(store := mesh.client().mesh, pool)
+    try:
+        page.goto("#/nodes")
+        expect(page.locator("tr", has_text="p-abc-4")).to_contain_text(f"pending7{EVIL}")
+        expect(page.locator(".needs pre")).to_have_text(f"p-abc-3: {EVIL}")
+        expect(page.get_by_text("Paused: 1 of at most 2 jobs")).to_be_visible()
+    finally:
+        PoolCloser(store, None).stop("p", "default")
 
 
 def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page, mesh: RealMesh) -> None:

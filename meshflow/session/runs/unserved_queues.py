@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 
-from meshflow.core.dispatch.dispatch import permanent, plain_queue
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, dag_run_name, workflow_of
@@ -57,6 +56,8 @@ class QueueMonitor:
 
     def check(self) -> None:
         """Warn about queues without nodes, once per queue. If the mesh does not answer, there is no warning."""
+        from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Most runs end before the first check.
+
         try:
             reports = self._mesh.nodes()
             alive = [each.member for each in reports if each.member.status is Status.ALIVE]
@@ -80,6 +81,8 @@ def check_intervals() -> Iterator[float]:
 
 def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
     """The queues on which the run or a part of it waits. Queues of tasks count only if they are in `waited_for`."""
+    from meshflow.core.dispatch.dispatch import permanent
+
     own = _open_runs(mesh, LoadRun(run))
     for record in [*own, *_open_runs(mesh, ListRuns(is_open=True, parent=run))]:
         if record.state is State.QUEUED:
