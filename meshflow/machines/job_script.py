@@ -28,7 +28,7 @@ _SCRIPT = """\
 #!/bin/bash -l
 # A job of the MeshFlow pool {pool}: one node, which leaves when it is idle.
 exec >>{output} 2>&1
-cd {working_folder} || cd
+cd {working_folder} || cd || exit
 {setup}
 # The first word is where to listen, and the second has the nodes to join. The file goes with the pool.
 read -r bind join <{addresses} || exit
@@ -38,8 +38,8 @@ own=$(mktemp -d || mktemp -d -p /tmp) || exit
 trap 'rm -rf "$own"' EXIT
 trap : TERM
 export MESHFLOW_RUNTIME_DIR="$own/run" MESHFLOW_STATE_DIR="$own/state"{config}
-export MESHFLOW_MESH__JOIN="$join" MESHFLOW_MESH__CONNECT= MESHFLOW_MESH__ADVERTISE= MESHFLOW_STORE__URL=
-export MESHFLOW_NODE__SLOTS=0 MESHFLOW_NODE__MEMORY= MESHFLOW_NODE__OFFERS= MESHFLOW_REDIS__PORT=0
+export MESHFLOW_MESH__JOIN="$join" MESHFLOW_MESH__CONNECT='' MESHFLOW_MESH__ADVERTISE='' MESHFLOW_STORE__URL=''
+export MESHFLOW_NODE__SLOTS=0 MESHFLOW_NODE__MEMORY='' MESHFLOW_NODE__OFFERS='' MESHFLOW_REDIS__PORT=0
 
 {node} \\
     --bind "$bind" --lifetime "$(({time_s} > SECONDS ? {time_s} - SECONDS : 1))s" \\
