@@ -69,16 +69,16 @@ def _bind(toward: str) -> str:
 
 
 def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "") -> LocalNode:
-    """A node of this host that other hosts can reach. If there is none, one is started with the options `words`, and
-    stays when this process ends. `toward` is the numeric address of a host that will join. The node listens on the
-    interface that leads there; without it, on all.
+    """A node of this host that other hosts can reach. If there is none, one is started, and stays when this process
+    ends. `words` are its options; empty: those of the one that has died. `toward` is the numeric address of a host that
+    will join. The node listens on the interface that leads there; without it, on all.
 
     Raises:
         UsageError: the nodes of this host listen only on loopback, and nobody has asked for this.
         MeshflowError: the node does not start.
     """
     mesh = config.settings.mesh
-    runtime = runtime_folder(mesh.name, os.environ)
+    words, runtime = words or local_options(mesh.name), runtime_folder(mesh.name, os.environ)
     addresses = sorted((entry.address for entry in runtime.peers()), key=is_loopback)
     asked = option_value(words, "--bind") or mesh.bind or toward
     if addresses and is_loopback(addresses[0]) and not (asked and is_loopback(asked)):
@@ -100,7 +100,7 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
 
 def local_options(mesh: str) -> list[str]:
     """The options with which `up` has started the node here."""
-    return [*(node_process.running(local_folder(mesh)) or {}).get("options", ())]
+    return [*node_process.noted(local_folder(mesh)).get("options", ())]
 
 
 def _fixed_port(config: Config, words: Sequence[str], port: int) -> int:

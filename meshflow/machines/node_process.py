@@ -48,13 +48,17 @@ def create(folder: str) -> None:
             each.mkdir(0o700, exist_ok=True)
 
 
-def running(folder: str) -> dict[str, Any] | None:
-    """The `pid`, `address` and `options` of the node of this folder. None: it does not run."""
+def noted(folder: str) -> dict[str, Any]:
+    """The `pid`, `address` and `options` of the last node of this folder; empty: there was none."""
     with suppress(OSError, ValueError):
-        process: dict[str, Any] = json.loads(Path(folder, "process.json").read_text())
-        if process["born"] and start_time(process["pid"]) == process["born"]:
-            return process
-    return None
+        return dict(json.loads(Path(folder, "process.json").read_text()))
+    return {}
+
+
+def running(folder: str) -> dict[str, Any] | None:
+    """The same; None: the node does not run."""
+    process = noted(folder)
+    return process if process.get("born") and start_time(process["pid"]) == process["born"] else None
 
 
 def addresses(mesh: str) -> list[str]:
@@ -183,6 +187,10 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
     if (was_there or is_last) and not nodes(mesh):
         for runtime in runtime_folders(mesh):
             shutil.rmtree(runtime, ignore_errors=True)
+            rest = [*runtime.parent.glob("*")]
+            if all(each.name.startswith(".taken-") for each in rest):  # Killed nodes leave these (`node/share.py`).
+                for each in rest:
+                    each.unlink()
             _remove_if_empty(runtime.parent)
         if is_last or not [*state.glob("up/*/*"), *state.glob("*.sqlite")]:  # Otherwise hosts share the folder.
             shutil.rmtree(state / "code", ignore_errors=True)

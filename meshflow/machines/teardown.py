@@ -86,7 +86,7 @@ class Teardown:
         return outcome
 
     def _has_other_nodes(self, folder: str) -> bool:
-        own = (node_process.running(folder) or {}).get("address")
+        own = node_process.noted(folder).get("address")
         if not os.path.isdir(folder) and not key_note(self._mesh).exists():
             return True
         if not runtime_folder(self._mesh, os.environ).peers():

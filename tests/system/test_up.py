@@ -1,0 +1,287 @@
+"""`up`, `down` and `--connect ssh://` against real servers of ssh; `sshd.py` describes the hosts."""
+
+import json
+import os
+import pty
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from meshflow.interpreter.python_version import PYTHON
+from tests.patience import PATIENCE_S
+from tests.skips import LONG, STRESS, needs_program
+from tests.system.network import ip
+from tests.system.real_mesh import eventually
+from tests.system.sshd import ADDRESSES, PASSWORD, Host, running_hosts
+
+pytestmark = [pytest.mark.system, STRESS]
+
+Hosts = dict[str, Host]
+
+LOGIN = "meshflow --connect ssh://login"
+
+WORK = """
+import os, socket, time
+from meshflow import task, workflow
+
+@task
+def work(size, gate):
+    print("working on", socket.gethostname(), flush=True)
+    while gate and not os.path.exists(gate):
+        time.sleep(0.02)
+    return b"x" * size or "done"
+
+@workflow
+def job(size: int = 0, gate: str = ""):
+    return work(size, gate)
+"""
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosts]:
+    with running_hosts(tmp_path_factory.mktemp("ssh")) as hosts:
+        for name in ("lab1", "laptop"):
+            (hosts[name].home / "job.py").write_text(WORK)
+        yield hosts
+
+
+@pytest.fixture
+def hosts(site: Hosts) -> Iterator[Hosts]:
+    """After each test, `down` must leave nothing but the store."""
+    yield site
+    site["lab1"].run("meshflow down --now")
+    assert_clean(site)
+
+
+def assert_clean(hosts: Hosts) -> None:
+    eventually(lambda: [each.processes() for each in hosts.values()] == [{}] * len(hosts), "no process is left")
+    for name, host in hosts.items():
+        assert [file for file in host.files() if not (name == "lab1" and file.startswith("store.sqlite"))] == []
+
+
+def states(done: "subprocess.CompletedProcess[str]") -> dict[str, str]:
+    return {host: state for host, state, *_ in map(str.split, done.stdout.splitlines())}
+
+
+def node_of(host: Host) -> int:
+    [pid] = [pid for pid, line in host.processes().items() if "meshflow node" in line]
+    return pid
+
+
+def clients_of_ssh(host: Host) -> list[int]:
+    return [pid for pid, line in host.processes().items() if line.startswith("ssh ")]
+
+
+def submit_gated(host: Host, gate: Path, meshflow: str = "meshflow") -> None:
+    host.run(f"{meshflow} submit job.py gate={gate}")
+    eventually(lambda: "working" in host.run(f"{meshflow} logs").stdout, "the task runs")
+
+
+@needs_program("tcsh")
+@needs_program("fish")
+def test_up_starts_what_is_missing_with_any_shell_and_past_failing_hosts(hosts: Hosts) -> None:
+    lab1, lab2, lab3, _ = hosts.values()
+    logins = lab2.login_count
+    first = lab1.run("meshflow up tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.79.1:4700", 1)
+    assert states(first) == {"here": "started", "tcsh@lab2": "started"}
+    assert first.stderr == "error: closed: ssh: connect to host 10.213.79.2 port 23: Connection refused\n"
+    assert lab2.login_count == logins + 1
+    pid = node_of(lab2)
+
+    second = lab1.run("meshflow up lab2 fish@lab3")
+    assert states(second) == {"here": "running", "lab2": "running", "fish@lab3": "started"}
+    assert node_of(lab2) == pid
+    nodes = json.loads(lab3.run("meshflow nodes -o json").stdout)["items"]
+    assert [(each["name"], each["address"]) for each in nodes] == [
+        (name, f"tcp://{ADDRESSES[name]}:4700") for name in ("lab1", "lab2", "lab3")
+    ]
+    assert nodes[1]["slots"] == 3
+
+    key = lab1.run("meshflow key show --secret").stdout.strip()
+    for pid in (pid for host in hosts.values() for pid in host.processes()):
+        assert all(key.encode() not in Path(f"/proc/{pid}/{part}").read_bytes() for part in ("cmdline", "environ"))
+    copies = [path for path in lab2.home.rglob("*") if path.is_file() and key.encode() in path.read_bytes()]
+    assert [path.stat().st_mode & 0o777 for path in copies] == [0o600, 0o600]
+
+    assert states(lab1.run("meshflow down lab3")) == {"fish@lab3": "stopped"}
+    assert "working on lab" in lab1.run("meshflow submit job.py --follow").stdout
+    assert lab2.files().count("node.log") == 1, "the other node in the shared home keeps its files"
+
+
+def test_down_lets_tasks_finish_also_if_it_is_interrupted_and_repeated(hosts: Hosts, tmp_path: Path) -> None:
+    lab1 = hosts["lab1"]
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up lab2")
+    submit_gated(lab1, tmp_path / "gate")
+    for is_interrupted in (True, False):
+        with lab1.start("meshflow", "down") as down:
+            assert down.stderr.readline() == "lab2: waiting for running tasks (1); down --now ends them\n"
+            if is_interrupted:
+                os.kill(next(pid for pid, line in lab1.processes().items() if "meshflow down" in line), signal.SIGINT)
+            else:
+                (tmp_path / "gate").touch()
+            assert down.wait(PATIENCE_S) == (130 if is_interrupted else 0)
+    assert_clean(hosts)
+    lab1.run("meshflow up --queues workflow,dag")
+    assert lab1.run("meshflow result").stdout == "done\n"
+    assert lab1.run("meshflow logs").stdout.count("working") == 1
+
+
+def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) -> None:
+    lab1, lab2, *_ = hosts.values()
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up lab2 lab3")
+    for host in (lab1, lab2):
+        os.kill(node_of(host), signal.SIGKILL)
+        eventually(lambda host=host: not host.processes(), "its processes end")
+    again = lab1.run("meshflow up lab2 lab3")
+    assert states(again) == {"here": "started", "lab2": "started", "lab3": "running"}
+    assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
+
+    os.kill(node_of(lab2), signal.SIGKILL)
+    route = ("-n", lab1.network, "route")
+    ip(*route, "add", "unreachable", ADDRESSES["lab3"])
+    try:
+        away = lab1.run("meshflow down", 1)
+    finally:
+        ip(*route, "del", "unreachable", ADDRESSES["lab3"])
+    assert away.stdout == "lab2  had ended\nhere  stopped\n"
+    assert "error: lab3: ssh: connect to host lab3 port 22: No route to host\n  its node, key and log" in away.stderr
+    assert lab1.run("meshflow down").stdout == "lab3  stopped\n"
+    assert_clean(hosts)
+
+
+def test_hosts_are_checked_before_anything_starts(hosts: Hosts, tmp_path: Path) -> None:
+    lab1 = hosts["lab1"]
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "an empty one"], check=True)
+    bare = lab1.run(f"meshflow up lab2 --python '{tmp_path}/an empty one/bin/python'", 1)
+    assert "an empty one/bin/python has no MeshFlow; name another with --python, or make one with" in bare.stderr
+    (tmp_path / "other").write_text(
+        f'#!/bin/sh\n[ "$1" = -c ] && "{sys.executable}" "$@" | sed s/{PYTHON}/3.9/\n'  # It claims another version.
+    )
+    (tmp_path / "other").chmod(0o700)
+    other = lab1.run(f"meshflow up lab2 --python {tmp_path}/other", 1)
+    assert f"is Python 3.9, but this is Python {PYTHON}" in other.stderr
+    assert "Permission denied" in lab1.run("meshflow up guest@lab2", 1).stderr
+    assert_clean(hosts)
+
+    failing = lab1.run("meshflow up lab2 --gpus 99", 1)
+    assert "lab2: the node has not started: --gpus is 99, but" in failing.stderr
+    assert not hosts["lab2"].files()
+
+
+def test_a_mesh_on_loopback_is_refused_with_the_address_to_use(hosts: Hosts) -> None:
+    lab1 = hosts["lab1"]
+    with lab1.start("meshflow", "node", "--until-eof", stdin=subprocess.PIPE) as node:
+        assert node.stdout.readline().startswith("ready")
+        assert "meshflow node --bind 10.213.79.1\n" in lab1.run("meshflow up lab2", 2).stderr
+        assert lab1.run("meshflow down").stdout == ""
+        assert node.poll() is None
+        node.communicate()
+    (lab1.folder / "tmp/meshflow-0/default/mesh.key").unlink()
+
+
+def test_passwords_are_asked_for_one_after_the_other(hosts: Hosts, tmp_path: Path) -> None:
+    own, terminal = pty.openpty()
+    command = ["setsid", "--wait", "--ctty", "meshflow", "up", "guest@lab2", "guest@lab3"]
+    with hosts["lab1"].start(*command, stdin=terminal) as up, open(own, "r+b", buffering=0) as screen:
+        shown = b""
+        for count in (1, 2):
+            while shown.lower().count(b"password: ") < count:
+                assert select.select([screen], [], [], PATIENCE_S)[0], shown
+                shown += screen.read(1000)
+            assert shown.count(b"guest@") == count
+            screen.write(f"{PASSWORD}\n".encode())
+        output, errors = up.communicate(timeout=PATIENCE_S)
+    os.close(terminal)
+    assert (output.count("started"), errors) == (3, "")
+    assert PASSWORD.encode() not in shown
+    assert "Permission denied" in hosts["lab1"].run("meshflow down", 1).stderr, "nobody can be asked"
+    (tmp_path / "askpass").write_text(f"#!/bin/sh\necho {PASSWORD}\n")
+    (tmp_path / "askpass").chmod(0o700)
+    hosts["lab1"].run(f"env SSH_ASKPASS={tmp_path}/askpass SSH_ASKPASS_REQUIRE=force meshflow down")
+
+
+PROGRAM = """
+import asyncio, meshflow
+with meshflow.Client(connect="ssh://login") as client:
+    assert client.submit("job.py", {"size": 70_000_000}).result() == b"x" * 70_000_000
+    print(*client.map_durable(abs, [-1, -2]).results())
+    try:
+        client.map(abs, [-1])
+    except meshflow.MeshflowError as problem:
+        print(problem)
+    print("\\n".join(sorted(each.state for each in client.nodes())), flush=True)
+print("closed", flush=True)
+input()
+async def main():
+    async with meshflow.AsyncClient(connect="ssh://inner") as client:
+        print(await (await client.submit("job.py")).result())
+asyncio.run(main())
+"""
+
+
+def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> None:
+    lab1, laptop = hosts["lab1"], hosts["laptop"]
+    assert "no node of the mesh 'default' runs on login" in laptop.run(f"{LOGIN} status", 5).stderr
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up lab2")
+    logins = lab1.login_count
+    assert "working on lab2" in laptop.run(f"{LOGIN} submit job.py --follow").stdout
+    with laptop.start("python", "-c", PROGRAM, stdin=subprocess.PIPE) as program:
+        lines = [program.stdout.readline() for _ in range(5)]
+        assert lines[2:] == ["alive\n", "alive\n", "closed\n"], program.communicate("\n")
+        assert (clients_of_ssh(laptop), lab1.login_count) == ([], logins + 2)
+        assert program.communicate("\n", PATIENCE_S) == ("done\n", "")
+    assert lines[0] == "1 2\n"
+    assert "use client.map_durable" in lines[1]
+    assert laptop.run("env MESHFLOW_CONNECT=ssh://root@login:22 meshflow result").stdout == "done\n"
+    assert "type this there" in laptop.run(f"{LOGIN} key rotate", 2).stderr
+
+
+def test_the_page_of_a_laptop_needs_one_login(hosts: Hosts) -> None:
+    lab1, laptop = hosts["lab1"], hosts["laptop"]
+    lab1.run("meshflow up --bind 10.213.79.1")
+    logins = lab1.login_count
+    with laptop.start(*LOGIN.split(), "web") as web:
+        assert "http://127.0.0.1:8420/" in web.stderr.readline()
+        program = "import meshflow; print(meshflow.Client('http://127.0.0.1:8420').submit('job').result())"
+        assert laptop.run(f'python -c "{program}"').stdout == "done\n"
+        assert lab1.login_count == logins + 1
+        os.kill(next(pid for pid, line in laptop.processes().items() if line.endswith(" web ")), signal.SIGKILL)
+
+
+def test_a_follower_reports_a_broken_connection_and_goes_on(hosts: Hosts, tmp_path: Path) -> None:
+    lab1, laptop = hosts["lab1"], hosts["laptop"]
+    lab1.run("meshflow up --bind 10.213.79.1")
+    with laptop.start(*LOGIN.split(), "submit", "job.py", f"gate={tmp_path}/gate", "--follow") as follower:
+        assert any("working" in line for line in follower.stdout)
+        ip("-n", laptop.network, "link", "set", "v0", "down")
+        try:
+            os.kill(*clients_of_ssh(laptop), signal.SIGKILL)
+            assert any("the ssh connection has broken" in line for line in follower.stderr)
+            (tmp_path / "gate").touch()
+        finally:
+            ip("-n", laptop.network, "link", "set", "v0", "up")
+        assert follower.wait(PATIENCE_S) == 0
+
+
+@LONG
+@pytest.mark.timeout(900)
+def test_install_makes_an_environment_from_the_package_index(hosts: Hosts) -> None:
+    lab1, lab2 = hosts["lab1"], hosts["lab2"]
+    wheels = lab2.folder / "wheels"
+    requirements = "from meshflow.machines.packages import requirements; print(*requirements())"
+    for each in lab1.run(f"python -c '{requirements}'").stdout.split():
+        subprocess.run([sys.executable, "-m", "pip", "download", "-q", "--no-deps", "-d", wheels, each], check=False)
+    with (lab2.home / ".bash_profile").open("a") as profile:
+        profile.write(f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={wheels} UV_OFFLINE=1 UV_FIND_LINKS={wheels}\n")
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up lab2 --install", timeout_s=600)
+    assert "/up/nodes/lab2/environment/bin/python" in lab2.processes()[node_of(lab2)]
+    assert "working on lab2" in lab1.run("meshflow submit job.py --follow").stdout
