@@ -65,6 +65,8 @@ class Request(Struct):
     def __post_init__(self) -> None:
         for host in self.hosts:
             check_host(host)
+        if bind := option_value(self.local_words, "--bind"):
+            parse_address(bind, 0)
 
     def name_on(self, host: str) -> str:
         """The name of the node of a host."""

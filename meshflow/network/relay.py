@@ -14,6 +14,7 @@ import socket
 import struct
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from typing import IO
@@ -24,7 +25,7 @@ _HEAD = struct.Struct("!BII")
 """The kind of a frame, its channel, and the size of its data."""
 _OPEN, _OPENED, _DATA, _CLOSE = range(4)
 
-_PIECE_BYTES = 256 * 1024
+_PIECE_BYTES = 64 * 1024
 _CONNECT_S = 3.0
 _STALL_S = 10
 
@@ -37,6 +38,7 @@ class Relay:
         self.has_ended = False
         self._reader, self._writer, self._connects = reader, writer, connects
         self._channels: dict[int, socket.socket] = {}
+        self._on_bulk: dict[int, Callable[[], None]] = {}
         self._numbers = count(1)
         self._lock = threading.Lock()
 
@@ -45,11 +47,12 @@ class Relay:
         """Whether all channels have ended, and their data is sent."""
         return not self._channels
 
-    def open(self, peer: socket.socket, target: list[object]) -> None:
+    def open(self, peer: socket.socket, target: list[object], on_bulk: Callable[[], None] = lambda: None) -> None:
         """Join a socket to `[host, port]` as seen from the other end. The target `[mesh]` sends the result of
-        `find_mesh` as JSON. The relay closes the socket, also if the target cannot be reached."""
+        `find_mesh` as JSON. The relay closes the socket, also if the target cannot be reached. `on_bulk` is called
+        whenever a large piece has passed, in either direction."""
         number = next(self._numbers)
-        self._channels[number] = peer
+        self._channels[number], self._on_bulk[number] = peer, on_bulk
         if not self._send(_OPEN, number, json.dumps(target).encode()) or self.has_ended:
             self._close(number)
 
@@ -70,6 +73,7 @@ class Relay:
         elif kind == _OPENED and peer is not None:
             threading.Thread(target=self._read, args=(number, peer), daemon=True).start()
         elif kind == _DATA and peer is not None:
+            self._note(number, data)
             try:
                 peer.sendall(data)
             except OSError:
@@ -96,8 +100,13 @@ class Relay:
             peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for data in iter(lambda: peer.recv(_PIECE_BYTES), b""):
                 self._send(_DATA, number, data)
+                self._note(number, data)
         self._send(_CLOSE, number)
         self._close(number)
+
+    def _note(self, number: int, data: bytes) -> None:
+        if len(data) >= _PIECE_BYTES // 4:
+            self._on_bulk.get(number, lambda: None)()
 
     def _send(self, kind: int, number: int, data: bytes = b"") -> bool:
         with self._lock, suppress(OSError, ValueError):
@@ -107,6 +116,7 @@ class Relay:
         return False
 
     def _close(self, number: int) -> None:
+        self._on_bulk.pop(number, None)
         peer = self._channels.pop(number, None)
         if peer is not None:
             with peer, suppress(OSError):

@@ -244,6 +244,18 @@ def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> Non
     assert "type this there" in laptop.run(f"{LOGIN} key rotate", 2).stderr
 
 
+def test_a_result_may_take_longer_than_the_timeout_on_a_slow_line(hosts: Hosts) -> None:
+    lab1, laptop = hosts["lab1"], hosts["laptop"]
+    lab1.run("meshflow up --bind 10.213.79.1")
+    lab1.run("meshflow submit job.py size=4000000 --wait")
+    lab1.run("tc qdisc add dev plaptop root tbf rate 10mbit burst 64kb latency 50ms")
+    try:
+        laptop.run(f"env MESHFLOW_MESH__TIMEOUT_S=2 {LOGIN} result -O value.pkl")
+    finally:
+        lab1.run("tc qdisc del dev plaptop root")
+    assert (laptop.home / "value.pkl").stat().st_size >= 4_000_000
+
+
 def test_the_page_of_a_laptop_needs_one_login(hosts: Hosts) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
     lab1.run("meshflow up --bind 10.213.79.1")

@@ -38,7 +38,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
     if requested.startswith(SSH_PREFIX):
         from meshflow.session.connection.tunnel import Tunnel
 
-        tunnel = Tunnel(requested.removeprefix(SSH_PREFIX).rstrip("/"), mesh.name)
+        tunnel = Tunnel(requested.removeprefix(SSH_PREFIX).rstrip("/"), mesh.name, mesh.timeout_s)
     addresses, keys = (tunnel.addresses, tunnel.keys) if tunnel else _own_sources(mesh, requested, environ)
 
     def limits() -> "TransportSettings":

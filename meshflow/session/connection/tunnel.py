@@ -61,17 +61,18 @@ class Port:
 
 
 class Tunnel:
-    """The way to the mesh with this name on `host`, which may end with a port. Any thread may use it.
+    """The way to the mesh with this name on `host`, which may end with a port. `timeout_s` is the time for an answer
+    of the host, and for the next piece of a large message. Any thread may use it.
 
     Raises:
         UsageError: `host` is not the name of a host.
     """
 
-    def __init__(self, host: str, mesh: str) -> None:
+    def __init__(self, host: str, mesh: str, timeout_s: float) -> None:
         check_host(host)
         if "/" in host or ":" in host.rpartition("@")[0]:
             raise UsageError("expected ssh://[USER@]HOST[:PORT], without a path or a password; mesh.name names a mesh")
-        self.host = host
+        self.host, self.timeout_s = host, timeout_s
         self._keys: tuple[MeshKey, ...] = ()
         self._mesh = mesh
         self._session: SshSession | None = None
@@ -108,7 +109,11 @@ class Tunnel:
         own, other = socket.socketpair()
         connected.open(other, [self._mesh])
         with own, own.makefile("rb") as answer:
-            return answer.read()
+            own.settimeout(self.timeout_s)
+            try:
+                return answer.read()
+            except TimeoutError:
+                raise NoTunnel(f"the ssh connection to {self.host} is silent for {self.timeout_s:g} s") from None
 
     def _connected(self) -> relay.Relay:
         with self._lock:
@@ -136,13 +141,13 @@ class Tunnel:
         threading.Thread(target=started.run, name="meshflow-tunnel", daemon=True).start()
         return started
 
-    def forward(self, address: str) -> Port:
-        """A port that leads to this address. The caller must close it."""
+    def forward(self, address: str, on_bulk: Callable[[], None] = lambda: None) -> Port:
+        """A port that leads to this address. The caller must close it. `on_bulk` is that of `Relay.open`."""
         target = parse_address(address)
 
         def pass_on(peer: socket.socket) -> None:
             try:
-                self._connected().open(peer, [target.host, target.port])
+                self._connected().open(peer, [target.host, target.port], on_bulk)
             except UsageError:  # The client then asks for addresses, and gets the reason.
                 peer.close()
 
@@ -174,23 +179,32 @@ class Tunnel:
 
 class _PortLink:
     def __init__(self, tunnel: Tunnel, address: str, dial: Dial) -> None:
-        self._address, self._host = address, tunnel.host
-        self._port = tunnel.forward(address)
+        self._address, self._tunnel = address, tunnel
+        self._busy_until = 0.0
+        self._port = tunnel.forward(address, self._note_bulk)
         self._link = dial(self._port.address)
         self.me = self._link.me
+
+    def _note_bulk(self) -> None:
+        self._busy_until = time.monotonic() + self._tunnel.timeout_s
 
     def send(self, message: Message) -> None:
         """As `Link.send`."""
         self._link.send(message)
 
     def receive(self, timeout_s: float) -> Message | None:
-        """As `Link.receive`. The port accepts every connection, so the reason of a failure cannot be told."""
+        """As `Link.receive`, but it waits for as long as a large message is on its way, as the line may be slow. The
+        port accepts every connection, so the reason of a failure cannot be told."""
         try:
-            return self._link.receive(timeout_s)
+            message = self._link.receive(timeout_s)
+            while message is None and (busy_s := self._busy_until - time.monotonic()) > 0:
+                message = self._link.receive(busy_s)
+            self._busy_until = 0.0
+            return message
         except ConnectionLost:
             raise ConnectionLost(self._address) from None
         except Unreachable:
-            raise NobodyThere(self._address, f"from {self._host}, with the key that is there") from None
+            raise NobodyThere(self._address, f"from {self._tunnel.host}, with the key that is there") from None
 
     def close(self) -> None:
         """As `Link.close`."""

@@ -1,0 +1,201 @@
+"""The parts of `up` and of `ssh://` that need no other host."""
+
+import ast
+import inspect
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+from click.testing import CliRunner, Result
+
+from meshflow.cli.app import cli
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.machines import environment, node_process, packages
+from meshflow.network import relay, remote_host
+from meshflow.network.folder import runtime_folder, state_path
+from tests.patience import PATIENCE_S
+from tests.skips import STRESS
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    for name in [name for name in os.environ if name.startswith(("MESHFLOW_", "XDG_"))]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", str(tmp_path / "run"))
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def meshflow(*words: str) -> Result:
+    return CliRunner().invoke(cli, words)
+
+
+@pytest.mark.parametrize("module", [remote_host, relay, environment, node_process])
+def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> None:
+    tree = ast.parse(inspect.getsource(module), feature_version=(3, 7))
+    imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
+    imported |= {name.name for node in ast.walk(tree) if isinstance(node, ast.Import) for name in node.names}
+    assert "__future__" in imported
+    assert {name for name in imported if name.partition(".")[0] not in sys.stdlib_module_names} <= {
+        remote_host.__name__
+    }
+
+
+@pytest.mark.parametrize("variable", ["HOME", "XDG_STATE_HOME", "MESHFLOW_STATE_DIR"])
+def test_a_host_without_meshflow_finds_its_folders_nodes_and_key(
+    variable: str, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(variable, str(home / "other"))
+    assert remote_host.state_folder("beam") == state_path("beam", os.environ)
+    runtime = runtime_folder("beam", os.environ)
+    runtime.register("0" * 16, "a", "tcp://127.0.0.1:1", 1.0)
+    key = runtime.keys()[0].text()
+    assert remote_host.find_mesh("beam") == (["tcp://127.0.0.1:1"], [key])
+    assert remote_host.find_mesh("default") == ([], [])
+
+
+@pytest.mark.parametrize("host", ["-oProxyCommand=x", "me@-x", "", "two words", "me@", "lab\n2"])
+def test_a_text_that_is_no_host_is_refused_before_ssh_runs(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    for words in (["down", "--", host], ["status", "--connect", f"ssh://{host}"]):
+        result = meshflow(*words)
+        assert (result.exit_code, "is not a host" in result.stderr) == (2, True), result.stderr
+    assert meshflow("up", host).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("status --connect ssh://me:secret@login", "without a path or a password"),
+        ("up lab2 --connect ssh://login", "type it there"),
+        ("down --connect 127.0.0.1:1", "type it there"),
+        ("up --install", "name them"),
+        ("up lab2 --memory 8", "--memory"),
+        ("up lab2 --bind a:b:c", "is not the address of a node"),
+    ],
+)
+def test_bad_input_is_refused_at_once(words: str, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    result = meshflow(*words.split())
+    assert (result.exit_code, message in result.stderr, "secret" in result.output) == (2, True, False), result.stderr
+
+
+def test_a_dry_run_divides_the_options_and_writes_no_file(home: Path) -> None:
+    options = "--dry-run --name gpu --memory 2GB --offers a=1 --offers b=2 --bind 127.0.0.1:4700 --preset wan"
+    result = meshflow("up", "me@lab2", "lab3", "lab3", "--python", "/my env/python", *options.split())
+    here, lab2, lab3 = result.stdout.splitlines()
+    assert here.endswith("--bind 127.0.0.1:4700 --preset wan")
+    assert lab2.startswith("ssh me@lab2 ")
+    assert "/my env/python" in lab2
+    assert ("--name gpu-lab2" in lab2, "--name gpu-lab3" in lab3) == (True, True)
+    assert all(text in lab3 for text in ("--memory 2GB", "--offers a=1 --offers b=2", "--preset wan"))
+    assert not [path for path in home.rglob("*") if path.is_file()]
+
+
+@pytest.mark.parametrize(
+    ("main", "part", "kills"),
+    [
+        ("#KillUserProcesses=no\n#KillExcludeUsers=root", "", False),
+        ("#KillUserProcesses=yes", "", True),
+        ("#KillUserProcesses=no", "KillUserProcesses = yes", True),
+        ("KillUserProcesses=yes", "KillUserProcesses=no", False),
+        ("KillUserProcesses=yes\nKillExcludeUsers=root ada", "", False),
+        ("KillOnlyUsers=ada", "", True),
+    ],
+)
+def test_logind_settings_tell_whether_logout_ends_a_node(
+    main: str, part: str, kills: bool, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LOGNAME", "ada")
+    (home / "etc/systemd/logind.conf.d").mkdir(parents=True)
+    (home / "etc/systemd/logind.conf").write_text(f"[Login]\n{main}")
+    (home / "etc/systemd/logind.conf.d/site.conf").write_text(f"[Login]\n{part}")
+    assert node_process.kills_at_logout(str(home)) is kills
+
+
+def test_differences_of_packages_are_named() -> None:
+    here = dict.fromkeys("abcdefg", "1") | {"numpy": "2.1", "torch": "2.5+cpu"}
+    assert packages.differences(here, here | {"torch": "2.5", "more": "1"}) == []
+    assert packages.differences(here, {"numpy": "1.26", "torch": "2.5"}) == [
+        "lacks packages that are here: a, b, c, d, e and 2 more",
+        "has other versions: numpy 1.26 (here 2.1)",
+    ]
+
+
+def test_only_packages_of_an_index_or_of_conda_are_requested(home: Path) -> None:
+    built = {"url": "file:///build", "dir_info": {}}
+    for name, installer, origin in (("Of_Conda", "conda", built), ("private", "pip", built), ("plain", "pip", None)):
+        (folder := home / f"{name}-1.dist-info").mkdir()
+        (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1+local\n")
+        (folder / "INSTALLER").write_text(f"{installer}\n")
+        if origin:
+            (folder / "direct_url.json").write_text(json.dumps(origin))
+    program = "from meshflow.machines.packages import requirements; print(*requirements())"
+    first, *others = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert first.startswith("cloudpickle==")
+    assert {"of-conda==1", "plain==1"} <= {*others}
+    assert not [each for each in others if each.startswith(("private=", "meshflow", "pip="))]
+
+
+@STRESS
+def test_an_environment_gets_meshflow_and_the_packages_that_exist(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("first", "last"):
+        with zipfile.ZipFile(home / f"{name}-1-py3-none-any.whl", "w") as wheel:
+            wheel.writestr(f"{name}-1.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
+            wheel.writestr(f"{name}-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+            wheel.writestr(f"{name}-1.dist-info/RECORD", "")
+    variables = {"PIP_NO_INDEX": "1", "UV_OFFLINE": "1", "PIP_FIND_LINKS": str(home), "UV_FIND_LINKS": str(home)}
+    for name, value in (variables | {"PYTHONPATH": ""}).items():
+        monkeypatch.setenv(name, value)
+    folder = str(home / "a node")
+    environment.install(folder, sys.executable, PYTHON, ["first==1", "absent==1", "last==1"], packages.archive())
+    found = environment.find("", [environment.python_in(folder)], PYTHON)
+    assert found["python"] == environment.python_in(folder)
+    assert {"first", "absent", "last"} & found["packages"].keys() == {"first", "last"}
+
+
+@pytest.fixture
+def near_end() -> Iterator[relay.Relay]:
+    ends = socket.socketpair()
+    streams = [(each.makefile("rb"), each.makefile("wb")) for each in ends]
+    relays = [relay.Relay(*streams[0]), relay.Relay(*streams[1], connects=True)]
+    threads = [threading.Thread(target=each.run) for each in relays]
+    for thread in threads:
+        thread.start()
+    yield relays[0]
+    ends[0].shutdown(socket.SHUT_RDWR)
+    for thread in threads:
+        thread.join()
+    for each in (*streams[0], *streams[1], *ends):
+        each.close()
+
+
+def channel(near_end: relay.Relay, port: int) -> socket.socket:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        own = socket.create_connection(listener.getsockname(), PATIENCE_S)
+        near_end.open(listener.accept()[0], ["127.0.0.1", port])
+    return own
+
+
+def test_a_relay_keeps_connections_apart_and_passes_on_their_ends(near_end: relay.Relay) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        pairs = [(channel(near_end, server.getsockname()[1]), server.accept()[0]) for _ in range(3)]
+        with channel(near_end, deaf.getsockname()[1]) as refused:
+            assert refused.recv(1) == b""
+    for number, (own, _) in enumerate(pairs):
+        own.sendall(bytes([number]))
+    for number, (own, far) in reversed([*enumerate(pairs)]):
+        with own, own.makefile("rb") as answer:
+            with far:
+                far.sendall(far.recv(1) * 100_000)
+            assert answer.read() == bytes([number]) * 100_000
