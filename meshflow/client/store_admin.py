@@ -130,6 +130,8 @@ class StoreAdmin:
         return False
 
     def _living(self) -> list[Member]:
+        if self._settings.mesh.is_over_ssh:
+            raise UsageError(f"a store is not copied or moved through {self._settings.mesh.connect}; type this there")
         with suppress(NoMesh), closing(open_mesh(self._settings, environ=self._environ)) as mesh:
             mesh.connect()
             return list(mesh.living())

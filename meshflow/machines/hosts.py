@@ -215,8 +215,8 @@ class _Host:
         Raises:
             MeshflowError: it does not start or join. A node that was started is then stopped.
         """
-        if self._nodes:
-            return HostNode(self._member_among(self._nodes, local), is_new=False)
+        if nodes := self._nodes or self._running_nodes():  # It may be this host.
+            return HostNode(self._member_among(nodes, local), is_new=False)
         bind = self._bind(local)
         note = host_note(self._mesh, self._name)
         node_process.create(str(note.parent))

@@ -194,6 +194,9 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
             _remove_if_empty(runtime.parent)
         if is_last or not [*state.glob("up/*/*"), *state.glob("*.sqlite")]:  # Otherwise hosts share the folder.
             shutil.rmtree(state / "code", ignore_errors=True)
+            for certificate in state.glob("store-*.pem"):  # They open the replicas, and follow from the key.
+                with suppress(FileNotFoundError):
+                    certificate.unlink()
     for parent in (state / "up" / "nodes", state / "up", state, state.parent):
         _remove_if_empty(parent)
     return was_there

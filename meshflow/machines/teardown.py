@@ -1,6 +1,7 @@
 """`down`: drains the nodes that `up` has started, and removes all that it has written. Stores and replicas stay."""
 
 import os
+import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -86,14 +87,14 @@ class Teardown:
         return outcome
 
     def _has_other_nodes(self, folder: str) -> bool:
-        own = node_process.noted(folder).get("address")
+        own = socket.gethostname(), node_process.noted(folder).get("pid")
         if not os.path.isdir(folder) and not key_note(self._mesh).exists():
             return True
         if not runtime_folder(self._mesh, os.environ).peers():
             return False
         with suppress(NoMesh), closing(open_mesh(self._config.settings)) as mesh:
             answering = [report.member for report in mesh.nodes() if report.state == "alive"]
-            return any(each.address != own and not each.is_keeper for each in answering)
+            return any((each.host, each.pid) != own and not each.is_keeper for each in answering)
         return True
 
     def _stop(self, host: str, folder: str, call: Callable[..., Any]) -> bool:

@@ -97,4 +97,13 @@ def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
     for path in _chosen("MESHFLOW_KEY_FILE") + [folder / "mesh.key" for folder in folders]:
         with suppress(OSError):
             keys += [word for word in path.read_text("utf-8", "replace").split() if word.startswith("meshkey")]
-    return [entry["address"] for entry in nodes(mesh)], list(dict.fromkeys(keys))
+    return [entry["address"] for entry in nodes(mesh)] or _pool_addresses(mesh), list(dict.fromkeys(keys))
+
+
+def _pool_addresses(mesh: str) -> list[str]:
+    """The name of a cluster may lead to any of its login nodes, which share their state folder."""
+    found: list[str] = []
+    with suppress(OSError, ValueError):
+        for path in sorted(state_folder(mesh).glob("pools/*/addresses")):
+            found += filter(None, path.read_text().strip().partition(" ")[2].split(","))
+    return list(dict.fromkeys(found))

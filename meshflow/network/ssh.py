@@ -133,7 +133,8 @@ def ssh_command(host: str, *, may_ask: bool) -> list[str]:
         options.append("RemoteCommand=none")
     words = [word for option in options for word in ("-o", option)]
     if control := os.environ.get(_CONTROL_VARIABLE):
-        words += ["-o", "ControlMaster=auto", *([] if "controlpath" in configured else ["-S", control])]
+        words += ["-o", "ControlMaster=auto"]
+        words += [] if "controlpath" in configured else ["-o", "ControlPersist=no", "-S", control]
     return ["ssh", "-T", "-x", *words, "--", host, "sh"]
 
 
@@ -180,8 +181,8 @@ class SshSession:
 
     def _open(self, modules: Sequence[ModuleType], pythons: Sequence[str]) -> None:
         self._write(_SCRIPT.format(pythons=shlex.join(filter(None, pythons)), boot=shlex.quote(_BOOT)))
-        if f"{_MARK}\n".encode() not in self.reader:
-            raise self.failure()
+        if f"{_MARK}\n".encode() not in self._lines():
+            raise self._failure()
         self._is_open = True
         self._errors.truncate(self._errors.seek(0))
         self._write(json.dumps([(each.__name__, inspect.getsource(each)) for each in (remote_host, *modules)]) + "\n")
@@ -193,20 +194,24 @@ class SshSession:
             SshError: the function has raised an error, or the connection has ended.
         """
         self._write(json.dumps([function.__module__, function.__name__, arguments]) + "\n")
-        for line in self.reader:
+        for line in self._lines():
             with suppress(ValueError, TypeError):  # A program that a startup file has left running may print too.
                 result, error = json.loads(line)
                 if error:
                     raise SshError(f"{self.host}: {error}")
                 return cast(T, result)
-        raise self.failure()
+        raise self._failure()
+
+    def _lines(self) -> Iterator[bytes]:
+        with suppress(ValueError):  # Another thread has closed the session.
+            yield from iter(self.reader.readline, b"")
 
     def _write(self, text: str) -> None:
         with suppress(OSError, ValueError):  # The reader notices the end.
             self.writer.write(os.fsencode(text))
             self.writer.flush()
 
-    def failure(self) -> SshError:
+    def _failure(self) -> SshError:
         """The connection has ended. Returns the error, in the last words of ssh."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(_EXIT_S)

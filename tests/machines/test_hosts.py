@@ -10,6 +10,7 @@ import sys
 import threading
 import zipfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -20,7 +21,7 @@ from meshflow.cli.app import cli
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process, packages
 from meshflow.network import relay, remote_host
-from meshflow.network.folder import runtime_folder, state_path
+from meshflow.network.folder import ADDRESSES_FILE, pool_addresses, pool_folder, runtime_folder, state_path
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
 
@@ -61,6 +62,11 @@ def test_a_host_without_meshflow_finds_its_folders_nodes_and_key(
     key = runtime.keys()[0].text()
     assert remote_host.find_mesh("beam") == (["tcp://127.0.0.1:1"], [key])
     assert remote_host.find_mesh("default") == ([], [])
+
+    runtime.unregister("0" * 16)
+    (pool := pool_folder(state := state_path("beam", os.environ), "gpu")).mkdir(parents=True)
+    (pool / ADDRESSES_FILE).write_text("0.0.0.0 tcp://a:1,tcp://b:2\n")
+    assert remote_host.find_mesh("beam")[0] == pool_addresses(state) == ["tcp://a:1", "tcp://b:2"]
 
 
 @pytest.mark.parametrize("host", ["-oProxyCommand=x", "me@-x", "", "two words", "me@", "lab\n2"])
@@ -176,7 +182,8 @@ def near_end() -> Iterator[relay.Relay]:
     for thread in threads:
         thread.join()
     for each in (*streams[0], *streams[1], *ends):
-        each.close()
+        with suppress(BrokenPipeError):  # The last frame may be on its way.
+            each.close()
 
 
 def channel(near_end: relay.Relay, port: int) -> socket.socket:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from meshflow.interpreter.python_version import PYTHON
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs_program
+from tests.source_tree import ROOT
 from tests.system.network import ip
 from tests.system.real_mesh import eventually
 from tests.system.sshd import ADDRESSES, PASSWORD, Host, running_hosts
@@ -87,8 +89,8 @@ def submit_gated(host: Host, gate: Path, meshflow: str = "meshflow") -> None:
 def test_up_starts_what_is_missing_with_any_shell_and_past_failing_hosts(hosts: Hosts) -> None:
     lab1, lab2, lab3, _ = hosts.values()
     logins = lab2.login_count
-    first = lab1.run("meshflow up tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.79.1:4700", 1)
-    assert states(first) == {"here": "started", "tcsh@lab2": "started"}
+    first = lab1.run("meshflow up lab1 tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.79.1:4700", 1)
+    assert states(first) == {"here": "started", "lab1": "running", "tcsh@lab2": "started"}
     assert first.stderr == "error: closed: ssh: connect to host 10.213.79.2 port 23: Connection refused\n"
     assert lab2.login_count == logins + 1
     pid = node_of(lab2)
@@ -241,9 +243,11 @@ def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> Non
     assert lines[0] == "1 2\n"
     assert "use client.map_durable" in lines[1]
     assert laptop.run("env MESHFLOW_CONNECT=ssh://root@login:22 meshflow result").stdout == "done\n"
-    assert "type this there" in laptop.run(f"{LOGIN} key rotate", 2).stderr
+    for command in ("key rotate", "store backup file"):
+        assert "type this there" in laptop.run(f"{LOGIN} {command}", 2).stderr
 
 
+@LONG
 def test_a_result_may_take_longer_than_the_timeout_on_a_slow_line(hosts: Hosts) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
     lab1.run("meshflow up --bind 10.213.79.1")
@@ -284,16 +288,17 @@ def test_a_follower_reports_a_broken_connection_and_goes_on(hosts: Hosts, tmp_pa
 
 
 @LONG
-@pytest.mark.timeout(900)
-def test_install_makes_an_environment_from_the_package_index(hosts: Hosts) -> None:
-    lab1, lab2 = hosts["lab1"], hosts["lab2"]
-    wheels = lab2.folder / "wheels"
-    requirements = "from meshflow.machines.packages import requirements; print(*requirements())"
-    for each in lab1.run(f"python -c '{requirements}'").stdout.split():
-        subprocess.run([sys.executable, "-m", "pip", "download", "-q", "--no-deps", "-d", wheels, each], check=False)
+def test_install_copies_a_checkout_and_the_packages_that_are_here(hosts: Hosts, tmp_path: Path) -> None:
+    lab1, lab2, wheels = hosts["lab1"], hosts["lab2"], tmp_path / "wheels"
+    (setup := ConfigParser()).read(ROOT / "setup.cfg")
+    required = setup["options"]["install_requires"].split()
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    for words in (["download", "-d", wheels], ["install", "--no-compile", "--no-index", "--find-links", wheels]):
+        subprocess.run([tmp_path / "venv/bin/pip", "-q", *words, *required], check=True)
     with (lab2.home / ".bash_profile").open("a") as profile:
         profile.write(f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={wheels} UV_OFFLINE=1 UV_FIND_LINKS={wheels}\n")
-    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
-    lab1.run("meshflow up lab2 --install", timeout_s=600)
+    meshflow = f"env PYTHONPATH={ROOT} {tmp_path}/venv/bin/python -m meshflow"
+    lab1.run(f"{meshflow} up --queues workflow,dag --bind 10.213.79.1")
+    assert "warning" not in lab1.run(f"{meshflow} up lab2 --install", timeout_s=600).stderr
     assert "/up/nodes/lab2/environment/bin/python" in lab2.processes()[node_of(lab2)]
-    assert "working on lab2" in lab1.run("meshflow submit job.py --follow").stdout
+    assert "working on lab2" in lab1.run(f"{meshflow} submit job.py --follow").stdout

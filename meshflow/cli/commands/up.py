@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 _HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "--redis-port")
 """The options that are for the node of this host. The others are for the nodes that join it."""
 _EVERYWHERE = ("--preset",)
+_HELP = {
+    "--name": "Name of the node or pool.  [default: that of the host]",
+    "--bind": "Address of the node here.  [default: the one toward the hosts]",
+}
 _NOT_PASSED = ("--until-eof", "--connect", "--config")
 
 
@@ -32,7 +36,7 @@ def _node_options() -> list[click.Option]:
             return value
 
         kept = copy.copy(option)
-        kept.callback = check
+        kept.callback, kept.help = check, _HELP.get(option.opts[-1], option.help)
         return kept
 
     options = [each for each in node.params if isinstance(each, click.Option) and each.opts[-1] not in _NOT_PASSED]
