@@ -571,7 +571,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         text = f"starts at {_format_time(run.start_at, now)}"
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
     if run.state is State.QUEUED:
-        return of_queue(run.queue, subject, [node._replace(running=(), bookings=()) for node in nodes], run.created_at)
+        return of_queue(run.queue, subject, _as_owners(nodes), run.created_at)
     because = (*_of_dags(run, nodes), *_of_all_tasks(run, nodes))
     stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
     if len(stops) == 1 and stops[0] is not None:
@@ -592,11 +592,15 @@ def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
     return found
 
 
+def _as_owners(nodes: Sequence[Node]) -> list[Node]:
+    """Managing a run requires no slot, and guests do not do it."""
+    return [node._replace(running=(), bookings=()) for node in nodes if not node.is_guest]
+
+
 def _of_dags(run: Run, nodes: Sequence[Node]) -> Iterator[Reason]:
-    idle = [node._replace(running=(), bookings=()) for node in nodes]  # Managing a dag run requires no slot.
     for dag in run.dags.values():
         if dag.state is State.QUEUED:
-            yield of_queue(dag.queue, f"dag run {dag.name!r}", idle, dag.created_at)
+            yield of_queue(dag.queue, f"dag run {dag.name!r}", _as_owners(nodes), dag.created_at)
         elif dag.stopping is not None and not dag.state.is_final:
             yield _stopping(run, f"dag run {dag.name!r}", dag.stopping)
 

@@ -95,6 +95,7 @@ def codes(reason: Reason) -> tuple[str, list[str]]:
 def test_each_state_of_a_run_has_a_reason() -> None:
     assert codes(of_run(a_run(), [], NOW)) == ("no_node_for_queue", [])
     assert codes(of_run(a_run(), [BUSY], NOW)) == ("starting", [])  # To drive a run takes no slot.
+    assert codes(of_run(a_run(), [IDLE._replace(is_guest=True)], NOW)) == ("no_node_for_queue", [])
     later = of_run(a_run(start_at=5000.0), [], NOW)
     assert (later.code, later.until) == ("scheduled_later", 5000.0)
     assert codes(of_run(a_run(state=State.RUNNING), [IDLE], NOW, "disk full")) == ("store_unreachable", [])
