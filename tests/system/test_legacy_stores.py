@@ -67,9 +67,11 @@ def test_store_from_before_msgspec_is_fully_readable(make_mesh: MakeMesh) -> Non
     check_retry(scan.retry())
 
 
-@pytest.mark.parametrize(("format", "commit"), [(2, "13a7ab9"), (3, "b5a78e1"), (4, "3fb4115"), (5, "7b5a9cf")])
+@pytest.mark.parametrize(
+    ("format", "commit"), [(2, "13a7ab9"), (3, "b5a78e1"), (4, "3fb4115"), (5, "7b5a9cf"), (6, "df80a6e")]
+)
 def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: int, commit: str) -> None:
-    """Each has two runs of a map over a map, one of which lacked the file `lamp`, and a schedule. In format 5, this is
+    """Each has two runs of a map over a map, one of which lacked the file `lamp`, and a schedule. From format 5, it is
     a watch, and the tasks have `memory`, `skip_failed`, `always` and `after`."""
     mesh = mesh_with(make_mesh, commit)
     client = mesh.client()
@@ -78,7 +80,7 @@ def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: 
     assert "task 'less[2]' failed: FileNotFoundError" in failed.reason
     assert bool(next(each.label for each in failed.view().tasks if each.name == "less[2]")) == (format >= 4)
     (plan,) = client.schedules.all()
-    assert (plan.schedule.watch is not None, client.load(failed.id).keep_going) == (format == 5,) * 2
+    assert (plan.schedule.watch is not None, client.load(failed.id).keep_going) == (format >= 5,) * 2
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
