@@ -61,8 +61,8 @@ def archive() -> str:
 
 
 def versions() -> dict[str, str]:
-    """The version of each package."""
-    return {name: each.version for name, each in _installed().items()}
+    """The version of each package, except those that come with an environment."""
+    return {name: each.version for name, each in _installed().items() if name not in ("setuptools", "wheel")}
 
 
 def differences(here: Mapping[str, str], there: Mapping[str, str]) -> list[str]:
