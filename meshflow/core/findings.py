@@ -244,7 +244,7 @@ def _versions(sites: Sequence[Site]) -> Iterator[Finding]:
         yield Finding(
             "python_differs",
             f"Python is {python} on {_names(odd)}, but {usual} on {_names(others)}; their functions do not fit",
-            f"use Python {usual} there; `meshflow up HOST --install` installs that of the command",
+            f"run MeshFlow with Python {usual} there",
         )
 
 

@@ -99,8 +99,9 @@ def package(folder: Path, version: str) -> str:
 
 
 def test_healthy_mesh_has_no_finding_and_keeps_no_trace(calm_pair: RealMesh) -> None:
+    (folder := calm_pair.work / os.fsdecode(b"Latin-1 \xe4\n")).mkdir()
     runs, files = calm_pair.client().runs(), files_of(calm_pair.work)
-    report = doctor(calm_pair, "--folder", str(calm_pair.work))
+    report = doctor(calm_pair, "--folder", str(folder))
     assert (of_mesh(report), report["unchecked"], report["checked"]) == ({}, [], ["node a", "node b"])
     assert (len(calm_pair.client().runs()), files_of(calm_pair.work)) == (len(runs), files)
 
@@ -337,3 +338,31 @@ def test_named_hosts_are_checked_over_ssh(tmp_path: Path) -> None:
         found, checked = doctor_on("laptop", "--connect ssh://login doctor")
         assert (found, len(checked)) == ({}, 2)
         eventually(lambda: not hosts["lab3"].processes(), "nothing is left on the host")
+
+
+@STRESS
+def test_marks_go_with_an_interrupted_command_and_with_a_node_that_ends(make_mesh: MakeMesh, tmp_path: Path) -> None:
+    """The driver waits for a file, so each check is under way when it is ended."""
+    (folder := tmp_path / "data").mkdir()
+    (gate := tmp_path / "gate").touch()
+    path = program(tmp_path / "bin", "nvidia-smi", f"while [ ! -e {gate} ]; do sleep 0.05; done")
+    mesh = make_mesh(environment={"PATH": path})
+    mesh.start("a")
+    mesh.await_ready()
+    for ends_node in (False, True):
+        gate.unlink()
+        command = [*mesh.command, "doctor", "--folder", str(folder)]
+        with subprocess.Popen(command, env=mesh.environment, stdout=subprocess.PIPE, text=True) as process:
+            eventually(lambda: files_of(folder), "the folder is marked")
+            mesh.stop("a") if ends_node else process.send_signal(signal.SIGINT)
+            gate.touch()
+            output = process.communicate(timeout=PATIENCE_S)[0]
+        assert "not checked: node a: its check has failed" in output if ends_node else process.returncode == 130
+        eventually(lambda: not files_of(folder), "the mark is gone", 20)
+    assert mesh.log("a").read_text() == ""
+
+
+@STRESS
+def test_other_key_is_a_finding(calm_pair: RealMesh, mesh: RealMesh) -> None:
+    address = calm_pair.client().nodes()[0].member.address
+    assert of_mesh(doctor(mesh, "--connect", address)).keys() == {"wrong_key"}

@@ -29,10 +29,10 @@ from meshflow.network.problems import WrongKey
 from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
 from meshflow.node import inspectors
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
+from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target, from_line, to_line
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.structs import Struct, msgspec
+from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system.time_limit import results_within
@@ -277,15 +277,13 @@ class Checkup:
         self._each(described, connect, inspector.CONTACTS_S + ports.ANSWER_S)
 
     def _ask(self, site: Site, request: AskFacts | AskContacts, kind: type[T]) -> T:
-        line = self._exchanges[site.id](msgspec.json.encode(request).decode())
-        answer: T = msgspec.json.decode(line, type=kind)
-        return answer
+        return from_line(self._exchanges[site.id](to_line(request)), kind)
 
     def _each(self, sites: Iterable[Site], step: Callable[[Site], None], limit_s: float) -> None:
         def attempt(site: Site) -> str:
             try:
                 step(site)
-            except (MeshflowError, OSError, msgspec.MsgspecError) as problem:
+            except (MeshflowError, OSError, ValueError) as problem:
                 return f"its check has failed: {problem}"
             return ""
 

@@ -41,8 +41,9 @@ from meshflow.protocol.inspection import (
     Gpus,
     Port,
     Software,
+    from_line,
+    to_line,
 )
-from meshflow.protocol.structs import msgspec
 from meshflow.session.connection.mesh import Dial
 from meshflow.store.host_file import is_in_memory, network_file_system
 from meshflow.system import host_resources
@@ -80,10 +81,9 @@ def main() -> None:
     os._exit(0)  # Threads that hang may hold what Python needs for its end.
 
 
-def _serve(kind: type, answer: Callable[[Any], object]) -> None:
+def _serve(kind: type, answer: Callable[[Any], Facts | Contacts]) -> None:
     if line := sys.stdin.buffer.readline():
-        sys.stdout.buffer.write(PREFIX + msgspec.json.encode(answer(msgspec.json.decode(line, type=kind))) + b"\n")
-        sys.stdout.buffer.flush()
+        print(PREFIX.decode() + to_line(answer(from_line(line, kind))), flush=True)
 
 
 class Inspector:
