@@ -1,13 +1,14 @@
 # An image with MeshFlow, for `meshflow deploy kubernetes` or by itself. docs/deploy.md shows how to add packages.
 #   podman build -t meshflow .        or: docker build -t meshflow -f Containerfile .
 
-# Any image with sh, and with a python3 of 3.11 or later that has venv.
+# Any image with sh, libstdc++, and a python3 of 3.11 or later that has venv.
 ARG BASE=docker.io/library/python:3.12-slim
 
 FROM $BASE AS build
 ARG EXTRAS=numpy,volumes,web
 COPY . /src
-RUN python3 -m venv /opt/meshflow && /opt/meshflow/bin/pip install --no-cache-dir "/src[$EXTRAS]"
+RUN python3 -m venv /opt/meshflow && /opt/meshflow/bin/pip install --no-cache-dir "/src[$EXTRAS]" \
+    && /opt/meshflow/bin/python -c "import zmq"
 
 FROM $BASE
 COPY --from=build /opt/meshflow /opt/meshflow

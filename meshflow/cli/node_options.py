@@ -9,8 +9,9 @@ import click
 from meshflow.cli.commands.node import node
 
 
-def node_options(without: Collection[str]) -> list[click.Option]:
-    """Copies that are checked in the same way, but keep their texts."""
+def node_options(without: Collection[str], helps: Mapping[str, str]) -> list[click.Option]:
+    """Copies that are checked in the same way, but keep their texts. `helps` replace those of `node`; an empty one
+    hides its option."""
 
     def keeping_text(option: click.Option) -> click.Option:
         def check(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
@@ -19,7 +20,8 @@ def node_options(without: Collection[str]) -> list[click.Option]:
             return value
 
         kept = copy.copy(option)
-        kept.callback = check
+        kept.callback, kept.help = check, helps.get(option.opts[-1], option.help)
+        kept.hidden = not kept.help
         return kept
 
     return [

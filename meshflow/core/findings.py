@@ -116,7 +116,8 @@ def judge(sites: Sequence[Site], folders: Sequence[str] = (), uses: Sequence[Use
     found = [*_connections(sites), *_versions(sites), *_packages(sites), *_modules(sites, uses), *_clocks(sites)]
     found += [each for site in sites for each in (*_disks(site), *_gpus(site))]
     for folder in dict.fromkeys([*folders, *(use.folder for use in uses if use.folder)]):
-        found += _folder(folder, [site for site in sites if folder in folders_of(site, folders, uses)])
+        sharing = [site for site in sites if folder in folders_of(site, folders, uses)]
+        found += _folder(folder, sharing, is_named=folder in folders)
     return list(dict.fromkeys(found))
 
 
@@ -346,8 +347,10 @@ def _gpus(site: Site) -> Iterator[Finding]:
         yield Finding("gpu_missing", text, "restart the node, which then offers those that are left")
 
 
-def _folder(path: str, sites: Sequence[Site]) -> Iterator[Finding]:
+def _folder(path: str, sites: Sequence[Site], *, is_named: bool) -> Iterator[Finding]:
     states = [(site.facts.folders[path], site) for site in sites if site.facts and path in site.facts.folders]
+    if not is_named and not any(state.exists for state, _ in states):
+        return  # The user has removed the volume of an earlier run.
     mount = f"mount the same network disk at {quote(path)} on each host"
     for problem, failing in _grouped((state.problem, site) for state, site in states if state.problem).items():
         yield Finding("folder_missing", f"{_names(failing)} cannot read {path}: {problem}", mount)

@@ -57,6 +57,7 @@ class Folder(Struct):
     """The path of the file that the inspector has left there; empty: it may not write."""
     problem: str = ""
     """Why it cannot even be read."""
+    exists: bool = True
 
 
 class Gpus(Struct):

@@ -8,12 +8,14 @@ from pathlib import Path
 import pytest
 import yaml
 
+from meshflow.machines.deploy.kubernetes import USER_ID
 from meshflow.machines.deploy.launch import Launch
 from meshflow.machines.deploy.systemd import unit
 from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import make_key
 from tests.cli.conftest import Run
 from tests.skips import needs_program
+from tests.source_tree import ROOT
 
 ODD = "a b%h$HOME${X}$(id)'\"\\;\N{SNAKE}"
 
@@ -72,16 +74,19 @@ def test_unit_has_absolute_paths_and_the_folders_of_this_shell(
 
 @pytest.mark.slow
 @needs_program("systemd-analyze")
-@pytest.mark.parametrize("name", ["my env 100%", ODD])
-def test_systemd_accepts_the_unit_and_reads_the_words_that_were_given(tmp_path: Path, name: str) -> None:
+@pytest.mark.parametrize(("name", "is_for_user"), [("my env 100%", True), (ODD, False)])
+def test_systemd_accepts_the_unit_and_reads_the_words_that_were_given(
+    tmp_path: Path, name: str, is_for_user: bool
+) -> None:
     (folder := tmp_path / name).mkdir()
     (folder / "python").symlink_to(sys.executable)
     launch = Launch((("--name", ODD),), str(folder / "python"), (("PATH", ODD),))
-    (file := tmp_path / "meshflow.service").write_text(unit(launch, folder, "root", is_for_user=False))
-    command = ["systemd-analyze", "verify", "--man=no", str(file)]
-    done = subprocess.run(command, capture_output=True, text=True)
+    (file := tmp_path / "meshflow.service").write_text(unit(launch, folder, "root", is_for_user=is_for_user))
+    command = ["systemd-analyze", "verify", "--man=no", "--user" if is_for_user else "--system", str(file)]
+    variables = os.environ | {"XDG_RUNTIME_DIR": str(tmp_path), "HOME": str(tmp_path)}
+    done = subprocess.run(command, capture_output=True, text=True, env=variables)
     assert (done.returncode, [line for line in done.stderr.splitlines() if "meshflow" in line]) == (0, [])
-    dump = subprocess.run(command, capture_output=True, text=True, env=os.environ | {"SYSTEMD_LOG_LEVEL": "debug"})
+    dump = subprocess.run(command, capture_output=True, text=True, env=variables | {"SYSTEMD_LOG_LEVEL": "debug"})
     assert f"WorkingDirectory: {folder}\n" in dump.stdout
     assert f"Environment: PATH={ODD}\n" in dump.stdout
 
@@ -96,6 +101,10 @@ def test_manifest_passes_options_on_and_asks_for_what_they_need(run: Run) -> Non
     assert container["args"] == ["--slots=2", f"--queues={ODD.replace('$', '$$')}", "--memory=9GB", "--gpus=1"]
     assert container["resources"] == {"requests": {"cpu": "2"}, "limits": {"memory": "10240Mi", "nvidia.com/gpu": "1"}}
     assert pod["spec"]["volumes"][0]["secret"] == {"secretName": "k", "defaultMode": 0o440}
+
+
+def test_pods_run_as_the_user_of_the_image() -> None:
+    assert f"\nUSER {USER_ID}:{USER_ID}\n" in (ROOT / "Containerfile").read_text()
 
 
 def test_job_asks_for_what_its_nodes_offer(run: Run) -> None:

@@ -131,6 +131,13 @@ def test_folder_is_shared_if_all_see_the_same_marks() -> None:
     assert codes(seeing("a", "a", queues=("beam",)), seeing("b", "b"), uses=local) == []
 
 
+def test_volume_that_is_gone_everywhere_is_no_finding() -> None:
+    gone, uses = node("a", folders={"/data": Folder(problem="gone", exists=False)}), [Use("w", "task", folder="/data")]
+    assert codes(gone, uses=uses) == []
+    assert codes(gone, folders=["/data"]) == ["folder_missing"]
+    assert codes(gone, node("b", marks=("b",), folders={"/data": Folder("b")}), uses=uses) == ["folder_missing"]
+
+
 def test_folder_that_nobody_may_write_is_not_called_shared() -> None:
     sites = [node(name, folders={"/data": Folder()}) for name in "ab"]
     assert (codes(*sites, folders=["/data"]), unmarked_folders(sites)) == ([], ["/data"])

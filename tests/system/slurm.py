@@ -29,9 +29,9 @@ SlurmctldHost=login({login})
 SlurmUser=root
 AuthInfo=socket={folder}/munge.socket
 StateSaveLocation={folder}
-SlurmdSpoolDir={folder}
+SlurmdSpoolDir={folder}/%n
 SlurmctldPidFile={folder}/slurmctld.pid
-SlurmdPidFile={folder}/slurmd.pid
+SlurmdPidFile={folder}/slurmd-%n.pid
 SlurmctldLogFile={folder}/slurmctld.log
 SlurmdLogFile={folder}/slurmd.log
 MailProg=/bin/true
@@ -47,7 +47,7 @@ MessageTimeout=60
 KillWait=5
 MinJobAge=3600
 NodeName=compute NodeAddr={compute} CPUs=8 RealMemory=4000
-PartitionName=short Nodes=compute Default=YES MaxTime=60 State=UP
+{more_nodes}PartitionName=short Nodes=ALL Default=YES MaxTime=60 State=UP
 PartitionName=closed Nodes=compute State=DOWN
 """
 
@@ -100,25 +100,29 @@ class Slurm:
 
 
 @contextmanager
-def running_slurm(hosts: Sequence[str]) -> Iterator[Slurm]:
+def running_slurm(hosts: Sequence[str], *, login_runs_jobs: bool = False) -> Iterator[Slurm]:
     """A cluster on two `hosts`. The test is skipped if there can be none."""
     if missing := [name for name in _PROGRAMS if shutil.which(name, path=_PATH) is None]:
         pytest.skip(needs("slurm", f"{missing[0]} is not installed"))
     with ExitStack() as opened:
         folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="slurm-")))  # Sockets need short paths.
         folder.chmod(0o755)
+        more_nodes = f"NodeName=login NodeAddr={ADDRESSES[0]} CPUs=8 RealMemory=4000\n" if login_runs_jobs else ""
         (folder / "slurm.conf").write_text(
-            _CONFIGURATION.format(folder=folder, login=ADDRESSES[0], compute=ADDRESSES[1])
+            _CONFIGURATION.format(folder=folder, login=ADDRESSES[0], compute=ADDRESSES[1], more_nodes=more_nodes)
         )
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # The other would ask systemd. Neither is used.
         (folder / "munge.key").write_bytes(secrets.token_bytes(64))
         (folder / "munge.key").chmod(0o600)
+        for name in ("login", "compute"):
+            (folder / name).mkdir()
         slurm = Slurm(folder, hosts[0])
         files = " ".join(f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "log", "seed"))
         munge = f"munged --force --socket={folder}/munge.socket {files} && touch {folder}/has-munge"
         login = _start(opened, slurm, hosts[0], "login", f"{munge} && slurmctld -D")
         eventually(lambda: (folder / "has-munge").exists() or login.poll() is not None, "munged has started")
         daemons = [login, _start(opened, slurm, hosts[1], "compute", "slurmd -D")]
+        daemons += [_start(opened, slurm, hosts[0], "login", "slurmd -D")] if login_runs_jobs else []
 
         def has_ended() -> bool:
             return any(each.poll() is not None for each in daemons)

@@ -98,12 +98,15 @@ def package(folder: Path, version: str) -> str:
 # --- one host ---
 
 
-def test_healthy_mesh_has_no_finding_and_keeps_no_trace(calm_pair: RealMesh) -> None:
-    (folder := calm_pair.work / os.fsdecode(b"Latin-1 \xe4\n")).mkdir()
-    runs, files = calm_pair.client().runs(), files_of(calm_pair.work)
-    report = doctor(calm_pair, "--folder", str(folder))
+def test_healthy_mesh_has_no_finding_and_keeps_no_trace(mesh: RealMesh) -> None:
+    (folder := mesh.work / os.fsdecode(b"Latin-1 \xe4\n")).mkdir()
+    for name in "ab":
+        mesh.start(name, slots=1)
+    mesh.await_ready()
+    mesh.await_nodes(2)
+    report = doctor(mesh, "--folder", str(folder))
     assert (of_mesh(report), report["unchecked"], report["checked"]) == ({}, [], ["node a", "node b"])
-    assert (len(calm_pair.client().runs()), files_of(calm_pair.work)) == (len(runs), files)
+    assert (mesh.client().runs(), files_of(mesh.work)) == ([], {folder})
 
 
 def test_without_mesh_this_host_is_checked_and_nothing_is_made(mesh: RealMesh, tmp_path: Path) -> None:
@@ -115,6 +118,30 @@ def test_without_mesh_this_host_is_checked_and_nothing_is_made(mesh: RealMesh, t
     assert f"this host cannot read {mesh.work}/nowhere: no such file" in done.stdout
     assert "checked this host, without a mesh" in done.stdout
     assert files_of(mesh.folder) == files
+
+
+@STRESS
+def test_older_node_is_not_asked_and_not_called_healthy(make_mesh: MakeMesh) -> None:
+    older = "import meshflow.version as v; v.BUILD, v.__version__ = 3, '0.1.0'; from meshflow.cli import main; main()"
+    mesh = make_mesh(program=("-c", older))
+    mesh.start("old")
+    mesh.await_ready()
+    mesh.command[-2:] = ["-m", "meshflow"]
+    report = doctor(mesh)
+    assert report["found"]["meshflow_differs"].startswith("MeshFlow is 0.1.0 on node old")
+    assert (report["checked"], [each["name"] for each in report["unchecked"]]) == ([], ["node old"])
+
+
+@STRESS
+def test_modules_that_travel_with_a_run_are_not_missed(mesh: RealMesh) -> None:
+    pytest.importorskip("fsspec")
+    mesh.start("a")
+    mesh.await_ready()
+    mesh.write("labtools.py", "__version__ = '1.0'")
+    (volume := mesh.work / "volume").mkdir()
+    done = mesh.cli("submit", "--wait", str(mesh.write("user.py", USER.format(folder=volume))))
+    assert done.returncode == 0, done.stderr
+    assert of_mesh(doctor(mesh)) == {}
 
 
 # --- several hosts ---
@@ -225,7 +252,7 @@ def test_clocks_disks_packages_gpus_and_folders(host: Host, tmp_path: Path) -> N
         TMPDIR=str(small),
     )
     quoted = shlex.quote(str(named))
-    start(b, host("c", f"mount -o bind,ro {quoted} {quoted}", PATH=path, CUDA_VISIBLE_DEVICES="0,7"))
+    start(b, host("c", f"mount -o bind,ro {quoted} {quoted}", PATH=path, CUDA_VISIBLE_DEVICES="0,7", TMPDIR=str(named)))
     await_names(a, "a", "b", "c")
     listing.write_text("GPU 0: T4 (UUID: GPU-aa)\n")
     files = files_of(volume)
@@ -236,6 +263,7 @@ def test_clocks_disks_packages_gpus_and_folders(host: Host, tmp_path: Path) -> N
     assert found.pop("clocks_differ").startswith(("the clock of node b is 90 s ahead", "the clock of node b is 89 s"))
     assert found.pop("disk_full").startswith(f"the state folder {small}/default on b has")
     assert f"TMPDIR ({small}) on b is in memory" in found.pop("tmpdir_in_memory")
+    assert found.pop("disk_unusable").startswith(f"TMPDIR ({named}) on c cannot be used")
     assert found.pop("packages_differ") == "node b: labtools is 1.4 (elsewhere 2.0)"
     assert found.pop("package_missing") == "labtools is missing on node c, and tasks of user import it"
     assert found.pop("gpu_missing").splitlines() == [
@@ -296,6 +324,7 @@ def test_port_of_replica(host: Host) -> None:
     start(a := host("a"), b := host("b"))
     await_names(a, "a", "b")
     assert a.cli("store", "replicate", timeout=3 * PATIENCE_S).returncode == 0
+    eventually(lambda: '"current"' in a.cli("status", "-o", "json").stdout, "the second replica has caught up")
     assert of_mesh(doctor(a)) == {}
     drop(b, f"ip saddr {A} tcp dport 27717")
     assert f"node a cannot reach the replica of the store at {B}:27717" in doctor(a)["found"]["replica_port_closed"]

@@ -16,6 +16,16 @@ if TYPE_CHECKING:
     from meshflow.machines.deploy.launch import Launch, Options
 
 _NOT_PASSED = ("--until-eof", "--connect")
+_POD_HELP = dict.fromkeys(("--bind", "--advertise", "--key-file", "--config", "--lifetime", "--idle"), "") | {
+    "--name": "Name of both objects.  [default: meshflow]",
+    "--slots": "Tasks at once, and CPUs of a pod.  [default: 2]",
+    "--store": "mongodb://...  [default: the first pod keeps the store]",
+}
+_JOB_HELP = dict.fromkeys(("--bind", "--advertise", "--name", "--join", "--lifetime", "--idle"), "") | {
+    "--mesh": "Name of the mesh.  [default: batch]",
+    "--slots": "Tasks at once, and CPUs on each host.  [default: whole hosts]",
+    "--store": "mongodb://... or the path of a file.  [default: batch.sqlite in the state folder]",
+}
 
 
 def _typed(given: dict[str, Any]) -> "Options":
@@ -50,7 +60,7 @@ def deploy() -> None:
     """Print the file with which another system starts nodes. Nothing is changed, and the key is never printed."""
 
 
-@deploy.command("systemd", cls=Command, params=node_options(_NOT_PASSED))
+@deploy.command("systemd", cls=Command, params=node_options(_NOT_PASSED, {}))
 @click.option("--user", "is_for_user", is_flag=True, help="For `systemctl --user`, which needs no root.")
 def systemd(is_for_user: bool, **given: Any) -> None:
     """Print a unit that runs a node as this user, with this Python, in this folder. It takes the options of `node`."""
@@ -73,13 +83,13 @@ def systemd(is_for_user: bool, **given: Any) -> None:
     click.echo(unit(launch, Path.cwd(), user, is_for_user=is_for_user), nl=False)
 
 
-@deploy.command("kubernetes", cls=Command, params=node_options(_NOT_PASSED))
+@deploy.command("kubernetes", cls=Command, params=node_options(_NOT_PASSED, _POD_HELP))
 @click.option("--image", default="localhost/meshflow", show_default=True, metavar="IMAGE", help="Image of the nodes.")
 @click.option("--replicas", type=click.IntRange(min=1), default=3, show_default=True, metavar="N", help="Pods.")
 @click.option("--secret", default="", metavar="NAME", help="The Secret with mesh.key.  [default: NAME-key]")
 @click.option("--storage", default="10GB", show_default=True, metavar="SIZE", help="Size of the state of each pod.")
 def kubernetes(image: str, replicas: int, secret: str, storage: str, **given: Any) -> None:
-    """Print a StatefulSet of nodes and its headless Service. It takes the options of `node`; --name names both."""
+    """Print a StatefulSet of nodes and its headless Service. It takes the options of `node`."""
     from meshflow.config.amounts import memory_bytes
     from meshflow.machines.deploy.kubernetes import manifest
     from meshflow.machines.deploy.launch import Launch
@@ -93,7 +103,7 @@ def kubernetes(image: str, replicas: int, secret: str, storage: str, **given: An
     click.echo(manifest(launch, image, replicas, secret, storage_bytes), nl=False)
 
 
-@deploy.command("slurm", cls=Command, params=node_options(_NOT_PASSED))
+@deploy.command("slurm", cls=Command, params=node_options(_NOT_PASSED, _JOB_HELP))
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Hosts.")
 @click.option(

@@ -1,6 +1,5 @@
 """`meshflow up` and `meshflow down`: start and stop nodes on other machines."""
 
-import copy
 import sys
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -8,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshflow.cli.base import SETTINGS, command, echo, hint, load_config, mesh_options
-from meshflow.cli.commands.node import node
+from meshflow.cli.node_options import node_options, typed_options
 from meshflow.cli.pools import PoolCommand, pool_options, pool_request, start_pool, stop_pools
 from meshflow.errors import MeshflowError, UsageError
 
@@ -26,31 +25,11 @@ _HELP = {
 _NOT_PASSED = ("--until-eof", "--connect", "--config")
 
 
-def _node_options() -> list[click.Option]:
-    """The options of `node`. They are checked in the same way, but keep their texts."""
-
-    def keeping_text(option: click.Option) -> click.Option:
-        def check(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
-            if option.callback is not None:
-                option.callback(ctx, parameter, value)
-            return value
-
-        kept = copy.copy(option)
-        kept.callback, kept.help = check, _HELP.get(option.opts[-1], option.help)
-        return kept
-
-    options = [each for each in node.params if isinstance(each, click.Option) and each.opts[-1] not in _NOT_PASSED]
-    return [keeping_text(each) for each in options]
-
-
 def _words(ctx: click.Context, given: Mapping[str, Any]) -> dict[str, list[str]]:
     """The words of each option that was typed, by its long name."""
     words: dict[str, list[str]] = {}
-    for option in ctx.command.params:
-        name, flag = option.name or "", option.opts[-1]
-        if name in given and ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
-            values = given[name] if option.multiple else [given[name]]
-            words[flag] = [word for each in values for word in ([flag] if each is True else [flag, str(each)])]
+    for flag, value in typed_options(ctx, given):
+        words.setdefault(flag, []).extend([flag] if value is None else [flag, value])
     return words
 
 
@@ -68,7 +47,7 @@ def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
     return config
 
 
-@click.command("up", cls=PoolCommand, context_settings=SETTINGS, params=_node_options())
+@click.command("up", cls=PoolCommand, context_settings=SETTINGS, params=node_options(_NOT_PASSED, _HELP))
 @click.argument("hosts", nargs=-1, metavar="[HOST]...")
 @click.option("--python", metavar="PATH", default="", help="Python on the hosts.  [default: the same path as here]")
 @click.option("--install", is_flag=True, help="Make an environment on each host, with the packages that are here.")

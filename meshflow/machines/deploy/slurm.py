@@ -33,7 +33,8 @@ set -euo pipefail
 unset MESHFLOW_CONNECT MESHFLOW_KEY_FILE
 {variables}
 export PATH={programs}:$PATH
-{command}
+[ $# -gt 0 ] || set -- {command}
+
 # Each node has folders of its own on its host. Only the store and the key are shared.
 scratch=$(mktemp -d)
 export MESHFLOW_RUNTIME_DIR=$scratch/run
@@ -41,14 +42,18 @@ export MESHFLOW_RUNTIME_DIR=$scratch/run
 
 finish() {{
     trap '' TERM
-    [ -z "${{user_command-}}" ] || kill "$user_command" 2>/dev/null || true
     exec 3>&-  # The guests end with their input.
     [ -z "${{guests-}}" ] || wait "$guests" || true
     [ -z "${{manager-}}" ] || {{ kill "$manager" && wait "$manager"; }} 2>/dev/null || true
     rm -rf "$scratch"
 }}
 trap finish EXIT
-trap 'echo "the job ends; the next one continues its open runs" >&2; exit 143' TERM
+
+# Slurm may start this job while it is still ending the previous one, which has the store until then.
+for _ in $(seq 30); do
+    [ -n "$(squeue --noheader --user="$UID" --name="$SLURM_JOB_NAME" --states=COMPLETING)" ] || break
+    sleep 10
+done
 
 coproc MANAGER {{
     exec {python} -P -m meshflow node --until-eof --name="job$SLURM_JOB_ID" --queues=workflow,dag --slots=1 --gpus=0 \\
@@ -64,22 +69,19 @@ case $end in '' | *[!0-9]*) lifetime=365d ;; *) lifetime=$((end - $(date +%s)))s
 guest='
     folder=$(mktemp -d); trap "rm -rf \\"\\$folder\\"" EXIT; trap : TERM
     MESHFLOW_RUNTIME_DIR=$folder/run MESHFLOW_STATE_DIR=$folder/state "$@" --name="$SLURMD_NODENAME"'
+"$@" &
+command=$!
 mkfifo "$scratch/input"
 {{
     srun --ntasks="$SLURM_JOB_NUM_NODES" --ntasks-per-node=1 --overlap --kill-on-bad-exit=0 --wait=0 --export=ALL \\
         ${{SLURM_CPUS_PER_TASK:+"--cpus-per-task=$SLURM_CPUS_PER_TASK"}} sh -c "$guest" sh \\
         {python} -P -m meshflow node --until-eof --join="$address" --lifetime="$lifetime" --idle="$lifetime" \\
         {guest_options} <"$scratch/input" >&2 || true
-    kill $$
+    ! kill "$command" 2>/dev/null || echo "no node is left for tasks; the next job continues the open runs" >&2
 }} &
 guests=$!
 exec 3>"$scratch/input"
-
-if [ $# -gt 0 ]; then
-    "$@" 3>&- &
-    user_command=$!
-fi
-wait "${{user_command-$guests}}"
+wait "$command"
 """
 
 _REFUSED = {
@@ -88,7 +90,7 @@ _REFUSED = {
     "--name": "each node has the name of its host",
     "--join": "the job has a mesh of its own; to add batch jobs to a mesh: meshflow up --slurm",
 }
-_OF_MANAGER = ("--store", "--web", "--redis-port")
+_OF_MANAGER = ("--web", "--redis-port")
 _OF_ALL = ("--preset", "--quiet", "--log-format")
 
 
@@ -117,16 +119,18 @@ def script(launch: Launch, state: Path, store_url: str, node_count: int, time_s:
         *([f"--gres=gpu:{gpus}"] if int(gpus := launch.value("--gpus", "0")) else []),
     ]
     python, key_file = quote(launch.python), quote(launch.value("--key-file", str(shared_key_path(state / mesh))))
-    file = state / mesh / "batch.sqlite" if is_automatic(store_url) else store_url
-    store = [] if launch.value("--store") or is_mongo(store_url) else [f"--store={file}"]
-    guest_words = launch.without(*_OF_MANAGER, "--mesh", "--key-file", "--config").words()
+    make_key = f"[ -e {key_file} ] || {python} -P -m meshflow key make >/dev/null\n"
+    url = launch.value("--store", store_url)
+    url = str(state / mesh / "batch.sqlite") if is_automatic(url) else url
+    store = [] if url == store_url and is_mongo(url) else [f"--store={url}"]  # That of the settings has its password.
+    guest_words = launch.without(*_OF_MANAGER, "--store", "--mesh", "--key-file", "--config").words()
     return _SCRIPT.format(
         directives="\n".join(f"#SBATCH {each}" for each in directives),
         variables="\n".join(f"export {name}={quote(value)}" for name, value in variables.items()),
         python=python,
         programs=quote(str(Path(launch.python).parent)),
-        command=f"[ $# -gt 0 ] || set -- {join(command)}\n" if command else "",
-        make_key="" if launch.value("--key-file") else f"[ -e {key_file} ] || {python} -P -m meshflow key make >&2\n",
+        command=join(command or ("sleep", "infinity")),
+        make_key="" if launch.value("--key-file") else make_key,
         key_file=key_file,
         manager_options=join(["--bind=0.0.0.0", *store, *launch.only(*_OF_MANAGER, *_OF_ALL).words()]),
         guest_options=join(["--bind=0.0.0.0", *guest_words]),

@@ -41,7 +41,7 @@ from meshflow.views.nodes import NodeReport, find_problems
 
 T = TypeVar("T")
 
-_INSPECTOR_BUILD = 7
+_INSPECTOR_BUILD = 8
 _PEER_COUNT = 16
 """The most targets of one inspector, besides the replicas."""
 _START_S = 15.0

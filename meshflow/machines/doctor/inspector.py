@@ -137,7 +137,7 @@ class Inspector:
         try:
             os.scandir(folder).close()
         except OSError as error:
-            return Folder(problem=str(error.strerror).lower())
+            return Folder(problem=str(error.strerror).lower(), exists=not isinstance(error, FileNotFoundError))
         reserved = os.path.join(folder, _RESERVED)
         for place in (reserved, folder):
             self._marks.append(mark := os.path.join(place, f".meshflow-doctor-{os.urandom(8).hex()}"))

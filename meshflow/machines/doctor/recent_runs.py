@@ -42,6 +42,8 @@ def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
         return
     tasks = list(wire.decode(DagDefinition, definition).spec.tasks)
     for end in ends:
+        if end.task >= len(tasks):
+            continue
         task = tasks[end.task]
         tasks += [task] * len(end.rows or ())
         for each in decode(end.dependencies).dependencies if end.dependencies else ():
