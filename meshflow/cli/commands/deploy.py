@@ -19,6 +19,7 @@ _NOT_PASSED = ("--until-eof", "--connect")
 _POD_HELP = dict.fromkeys(("--bind", "--advertise", "--key-file", "--config", "--lifetime", "--idle"), "") | {
     "--name": "Name of both objects.  [default: meshflow]",
     "--slots": "Tasks at once, and CPUs of a pod.  [default: 2]",
+    "--gpus": "GPUs of a pod.  [default: none]",
     "--store": "mongodb://...  [default: the first pod keeps the store]",
 }
 _JOB_HELP = dict.fromkeys(("--bind", "--advertise", "--name", "--join", "--lifetime", "--idle"), "") | {
