@@ -17,7 +17,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -45,6 +44,7 @@ from meshflow.protocol.inspection import (
     to_line,
 )
 from meshflow.session.connection.mesh import Dial
+from meshflow.sources import distributions
 from meshflow.store.host_file import is_in_memory, network_file_system
 from meshflow.system import host_resources
 from meshflow.system.time_limit import results_within
@@ -167,10 +167,9 @@ class Inspector:
 def software(modules: tuple[str, ...] = ()) -> Software:
     """What this Python has. Nothing is imported."""
     packages: dict[str, str] = {}
-    for each in metadata.distributions():
-        with suppress(Exception):  # The metadata may be damaged in any way.
-            fields: Any = each.metadata
-            packages.setdefault(re.sub(r"[-_.]+", "-", fields["Name"]).lower(), fields["Version"] or "")
+    for each in distributions.installed():
+        if versions := Path(each.folder).stem.split("-")[1:]:
+            packages.setdefault(each.name.replace("_", "-"), versions[0])
     missing = [name for name in modules if name.isidentifier() and name not in sys.modules and not find_spec(name)]
     return Software(__version__, "{}.{}".format(*sys.version_info), sys.executable, packages, tuple(missing))
 
