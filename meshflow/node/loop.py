@@ -71,6 +71,7 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.system.memory_file import MemoryFile
+from meshflow.system.process_tree import SIGNAL_SPREAD_S
 from meshflow.values.blobs import Blobs, MissingInputs
 from meshflow.values.large_rows import largest_of, save_rows, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, size_error
@@ -88,9 +89,6 @@ _SCHEDULE_SCAN = ListRuns(parent=SCHEDULES), ListRuns(parent=POOLS)
 
 _ALONE_S = 5.0
 """After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
-
-_SIGNAL_SPREAD_S = 0.5
-"""Within this time, in seconds, a signal to all processes of a node has reached each of them."""
 
 
 class NodeLoop:
@@ -462,7 +460,7 @@ class NodeLoop:
             else:
                 self.finished(finished)
 
-        self._loop.call_later(_SIGNAL_SPREAD_S, decide)
+        self._loop.call_later(SIGNAL_SPREAD_S, decide)
 
     def signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: bytes | None

@@ -347,6 +347,9 @@ def _call(
     except Terminated:
         raise
     except BaseException as exc:  # Also SystemExit: a call does not end its process.
+        from meshflow.system.process_tree import await_sigterm_after  # Callers need none.
+
+        await_sigterm_after(_summary(exc))
         return _dump_error(exc)
 
 

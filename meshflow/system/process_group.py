@@ -192,6 +192,10 @@ class ProcessGroup:
             raise TimeLimitReached(limit_s)
         self._is_over = True
         code = self._process.wait()
+        if code in (-signal.SIGTERM, 128 + signal.SIGTERM):
+            from meshflow.system.process_tree import await_own_sigterm  # Programs that only define tasks need none.
+
+            await_own_sigterm()
         return self._report_signal(-code) if code < 0 and self._report_signal else code
 
     def _await_background(self, limit_at: float) -> None:

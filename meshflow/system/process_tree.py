@@ -6,6 +6,7 @@ process itself is found, so background processes of a killed task may remain.
 
 import fcntl
 import os
+import re
 import signal
 import struct
 import sys
@@ -30,6 +31,12 @@ _PR_SET_CHILD_SUBREAPER = 36
 # Places in `_stat_of`, and a flag there: proc_pid_stat(5).
 _PARENT, _FLAGS, _START_TIME, _START_CODE, _ENV_START, _ENV_END = 1, 6, 19, 23, 47, 48
 _PF_EXITING = 4
+
+SIGNAL_SPREAD_S = 0.5
+"""Within this time, a signal to all processes of a node has reached each of them."""
+
+_TERMINATED = r"\bstatus (?:143|-15)\b|SIGTERM|BrokenProcessPool|TerminatedWorkerError"
+"""How the errors of libraries say that a child process may have got SIGTERM."""
 
 _EXEC_S, _EXEC_POLL_S = 1.0, 0.0002
 """The longest wait for a process that changes its program, and the pause between two looks, in seconds."""
@@ -143,6 +150,18 @@ def age_s() -> float:
         started_at = int(_stat_of(os.getpid())[_START_TIME]) / os.sysconf("SC_CLK_TCK")
         return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started_at)
     return 0.0
+
+
+def await_own_sigterm() -> None:
+    """A child has ended by SIGTERM. A batch system sends it to all processes, one after the other, so this one may be
+    next. Its task is then lost, and must not take the end of the child for a result or a failure."""
+    time.sleep(SIGNAL_SPREAD_S)
+
+
+def await_sigterm_after(error: str) -> None:
+    """The same, if this text of an error tells of such a child."""
+    if re.search(_TERMINATED, error.partition("\n")[0]):
+        await_own_sigterm()
 
 
 def has_ended(child: int) -> bool:

@@ -373,6 +373,7 @@ class TaskRunner:
             raise exc
         record, reason = observer.end(), describe(exc)
         is_short = grant.is_out_of_memory(reason)
+        process_tree.await_sigterm_after(reason)
         reason = f"ran out of memory: {reason}" if is_short else reason
         return Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
 

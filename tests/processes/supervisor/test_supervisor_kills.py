@@ -153,3 +153,27 @@ def test_cleanup_command_finishes_before_killed_task_is_reported(bench: Supervis
     assert bench.run(work).state is State.FAILED
     assert Path(done).exists()
     assert bench.still_works()
+
+
+@pytest.mark.parametrize("starter", ["step", "subprocess", "call"])
+def test_a_task_ends_by_sigterm_also_if_its_command_gets_the_signal_first(bench: SupervisorBench, starter: str) -> None:
+    def command(*_: Given) -> None:
+        import pickle
+        import subprocess
+
+        from meshflow.packing.calls import _call
+        from meshflow.system import process_tree
+        from meshflow.system.credentials import Identity
+        from meshflow.system.process_group import running
+
+        process_tree.SIGNAL_SPREAD_S = 600.0
+        line = "(sleep 0.1; kill $PPID) >/dev/null 2>&1 & kill $$"
+        if starter == "subprocess":
+            subprocess.run(["sh", "-c", line], check=True)
+        elif starter == "call":
+            _call(lambda: subprocess.run(["sh", "-c", line], check=True), pickle.dumps(((), {})))
+            return
+        with running(line, stdin=None, stdout=None, stderr=None, cwd=None, env=None, identity=Identity()) as group:
+            group.wait(None)
+
+    assert bench.run(command).reason.endswith("killed by SIGTERM")
