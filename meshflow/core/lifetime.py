@@ -4,6 +4,7 @@ A guest counts down on its own clock, because the signals of batch systems diffe
 drains. Shortly before its end it *cuts* the tasks that still run, and leaves. Their owners try them again.
 """
 
+import math
 import random
 
 from meshflow.protocol.resources import DURATION, amounts_of, to_text
@@ -44,15 +45,23 @@ class Lifetime:
         self.long_work_s = 60.0
         """A large result is saved in the store if it would take this long to make it again, with the results before it.
         Saving all would overload the store."""
+        self.alone_s = max(IDLE_S, idle_s)
+        """After this time without a task and without a permanent node, it gives up the results that it holds."""
         self.reason = ""
         """Why it drains; empty: it need not."""
         # Jobs that have started together must not all save their values at once.
         self._drain_at = cut_at - _drain_lead_s(lifetime_s) * (1 + rng.random() / 2)
         self._idle_s = idle_s
         self._idle_since: float | None = now
+        self._give_up_at = math.inf
 
-    def update(self, now: float, *, is_idle: bool) -> None:
-        """`is_idle`: the guest has no job, and has delivered all results."""
+    def update(self, now: float, *, is_idle: bool, is_alone: bool) -> None:
+        """`is_idle`: the guest has no job, and has delivered all results. `is_alone`: it runs no task, and knows no
+        permanent node."""
+        self._give_up_at = min(self._give_up_at, now + self.alone_s) if is_alone else math.inf
+        if now >= self._give_up_at:
+            self.cut_at = min(self.cut_at, now)
+            self.reason = f"it has found no permanent node for {self.alone_s:g} s"
         if not is_idle:
             self._idle_since = None
         elif self._idle_since is None:
@@ -63,5 +72,6 @@ class Lifetime:
     def deadline(self) -> float:
         """The next time at which something is due."""
         if self.reason:
-            return self.cut_at
-        return self._drain_at if self._idle_since is None else min(self._drain_at, self._idle_since + self._idle_s)
+            return min(self.cut_at, self._give_up_at)
+        idle_at = math.inf if self._idle_since is None else self._idle_since + self._idle_s
+        return min(self._drain_at, idle_at, self._give_up_at)

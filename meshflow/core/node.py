@@ -409,7 +409,8 @@ class Node:
         if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)
         if self.lifetime is not None:
-            self.lifetime.update(now, is_idle=self._worker.is_idle())
+            is_alone = all(member.is_guest for member in self.membership.alive()) and not self._worker.running
+            self.lifetime.update(now, is_idle=self._worker.is_idle(), is_alone=is_alone)
             effects += self.drain(now) if self.lifetime.reason else ()
             self.is_cut = now >= self.lifetime.cut_at
         return effects

@@ -144,3 +144,14 @@ def test_invariants_hold_while_guests_come_and_go(seed):
             cluster.kill(node)
     assert cluster.run_until_final(30.0)
     check_all(cluster)
+
+
+def test_a_guest_with_a_result_that_nobody_takes_leaves_when_the_mesh_stays_away():
+    cluster = mesh()
+    (login,), lonely = cluster.alive(), guest(cluster, 1000)
+    cluster.nodes[lonely].core.lifetime.alone_s = 5.0
+    submit(cluster, {"t": Program(30.0)})
+    assert cluster.run(5.0, lambda: bool(nodes_of(cluster)))
+    cluster.kill(login)
+    assert not cluster.run(34.0, lambda: lonely not in cluster.alive())
+    assert cluster.run(2.0, lambda: lonely not in cluster.alive())
