@@ -19,10 +19,14 @@ from pathlib import Path
 
 from meshflow.core.pools import Listed
 from meshflow.errors import UsageError
+from meshflow.labels import without_colors
+from meshflow.passwords import hide_passwords
 from meshflow.protocol.pools import Pool
 from meshflow.protocol.resources import CPUS, GPUS, MEMORY, amounts_of
 
 _MIB = 1024 * 1024
+_NODE_MIB = 512
+"""The memory of a job for its node, beside that of the tasks."""
 _MAX_ERROR_CHARS = 600
 
 _SLURM_SUBMIT = 'sbatch --job-name="$name" --time="$time" --nodes=1 --output="$output_pattern" --open-mode=append'
@@ -79,6 +83,17 @@ def _value_of(options: Sequence[str], words: Sequence[str]) -> str | None:
         if name in options:
             return value or following
     return None
+
+
+def job_memory_mib(task_bytes: int) -> int:
+    """What a job must ask for, so that its tasks can use this much."""
+    return math.ceil(task_bytes / _MIB) + _NODE_MIB
+
+
+def plain_lines(output: str) -> list[str]:
+    """The lines that a program has printed, without passwords, and without characters that control a terminal."""
+    lines = hide_passwords(without_colors(output)).expandtabs().strip().splitlines()
+    return ["".join(filter(str.isprintable, line)) for line in lines]
 
 
 def saved_variables(environ: Mapping[str, str]) -> dict[str, str]:
@@ -143,7 +158,7 @@ def _facts(pool: Pool, name: str) -> dict[str, str]:
         "time": f"{seconds // 3600}:{seconds // 60 % 60:02}:{seconds % 60:02}",
         "minutes": str(math.ceil(seconds / 60)),
         "slots": str(amounts.get(CPUS, 1)),
-        "memory_mb": str(math.ceil(amounts.get(MEMORY, 0) / _MIB)),
+        "memory_mb": str(job_memory_mib(amounts[MEMORY]) if MEMORY in amounts else 0),
         "gpus": str(amounts.get(GPUS, 0)),
         "output": output,
         "output_pattern": output.replace("%", "%%"),
@@ -181,7 +196,7 @@ def _run(pool: Pool, place: int, words: Sequence[str] = (), before: str = "", gi
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
     if process.returncode:
-        said = "; ".join(re.sub(r"^sh: (line )?\d+: ", "", line) for line in (error or output).strip().splitlines())
+        said = "; ".join(re.sub(r"^sh: (line )?\d+: ", "", line) for line in plain_lines(error or output))
         raise BatchFailed(
             f"{program} ended with exit code {process.returncode}: {said[-_MAX_ERROR_CHARS:]}".rstrip(": ")
         )

@@ -10,8 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from meshflow.labels import without_colors
-from meshflow.machines.batch import output_path
+from meshflow.machines.batch import output_path, plain_lines
 from meshflow.network.address import Address, parse_address
 from meshflow.network.folder import ADDRESSES_FILE
 from meshflow.protocol.member import Member
@@ -21,7 +20,9 @@ from meshflow.system.durable_files import replace_file
 
 _MAX_ADDRESSES = 8
 
-_LAST_LINES, _LAST_BYTES = 8, 1500
+_LAST_LINES, _LAST_CHARS = 8, 1500
+_READ_BYTES = 64 * 1024
+"""More is read than kept, because a password is recognized only in a whole address."""
 _KEPT_OUTPUTS = 200
 
 _SCRIPT = """\
@@ -97,10 +98,9 @@ def write_addresses(pool: Pool, line: str) -> None:
 def last_output(pool: Pool, name: str) -> tuple[str, ...]:
     """The last lines that a job has written; none if there is no such file."""
     with suppress(OSError), output_path(pool, name).open("rb") as file:
-        file.seek(max(0, file.seek(0, os.SEEK_END) - _LAST_BYTES))
-        return tuple(
-            without_colors(file.read(_LAST_BYTES).decode(errors="replace")).strip().splitlines()[-_LAST_LINES:]
-        )
+        file.seek(max(0, file.seek(0, os.SEEK_END) - _READ_BYTES))
+        lines = plain_lines(file.read(_READ_BYTES).decode(errors="replace"))[-_LAST_LINES:]
+        return tuple("\n".join(lines)[-_LAST_CHARS:].splitlines())
     return ()
 
 

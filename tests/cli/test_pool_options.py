@@ -48,4 +48,4 @@ def test_a_dry_run_prints_the_script_and_asks_only_for_what_the_user_has_not(tmp
     assert result.stdout.startswith("#!/bin/bash")
     assert result.stdout.endswith(f"--idle 60s --queues task --slots 32 --memory {120 << 30} --gpus 4\n")
     assert " --time=36:00:00 " in result.stderr
-    assert result.stderr.endswith(" --cpus-per-task=32 --mem=122880M -G a100:4\n")
+    assert result.stderr.endswith(" --cpus-per-task=32 --mem=123392M -G a100:4\n")

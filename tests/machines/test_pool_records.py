@@ -91,7 +91,7 @@ def test_commands_get_their_facts_and_the_words_of_the_user_as_text(tmp_path: Pa
     )
     own = pool(tmp_path, commands=commands, words=("-A", ODD), resources="memory=1048577")
     batch.submit(own, "p-abc-1", "the script")
-    assert (tmp_path / "got").read_text().splitlines() == ["p-abc-1", "0:01:30", "2", "2", "-A", ODD]
+    assert (tmp_path / "got").read_text().splitlines() == ["p-abc-1", "0:01:30", "2", "514", "-A", ODD]
     assert (tmp_path / "script").read_text() == "the script"
     assert batch.list_jobs(own) == [Listed("7.a", "n", "Q", "no free cpus")]
 
@@ -136,3 +136,14 @@ def test_the_script_starts_a_guest_with_its_own_folders_and_the_current_addresse
     assert " --bind 0.0.0.0 --lifetime " in line
     assert line.endswith("s --idle 300s --queues task --slots 2 --offers detector=1")
     assert [path.name for path in tmp_path.iterdir()] == [folder.name]
+
+
+def test_what_jobs_and_commands_print_is_kept_without_passwords_and_control_characters(tmp_path: Path) -> None:
+    own = pool(tmp_path, commands=("", r"printf '\033]0;x\007no\b mongodb://me:secret@db:1'; exit 1", ""))
+    with pytest.raises(batch.BatchFailed, match=r"code 1: no mongodb://me:\*\*\*@db:1$"):
+        batch.list_jobs(own)
+    write_addresses(own, "")
+    for rest in ("", "x" * 1480):  # The second one would begin within the address.
+        batch.output_path(own, "p-abc-1").write_text(f"+ pip install -i https://me:secret@index/{rest}\n")
+        (line,) = last_output(own, "p-abc-1")
+        assert ("secret" in line, "***@index" in line) == (False, True)
