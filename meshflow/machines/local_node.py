@@ -12,6 +12,7 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.machines import node_process
 from meshflow.network.address import Address, NoAddress, advertised_address, parse_address, resolve
 from meshflow.network.folder import find_key, runtime_folder, share_key, state_folder, state_path
+from meshflow.passwords import hide_passwords
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
@@ -40,6 +41,12 @@ def option_value(words: Sequence[str], option: str) -> str:
 def local_folder(mesh: str) -> str:
     """The folder of the node that `up` starts here."""
     return node_process.folder_of(mesh, f"@{socket.gethostname()}")
+
+
+def other_local_hosts(mesh: str) -> list[str]:
+    """The other hosts with this state folder on which `up` was typed, such as the login nodes of a cluster."""
+    own = Path(local_folder(mesh))
+    return sorted(path.name.removeprefix("@") for path in own.parent.glob("@*") if path != own)
 
 
 def key_note(mesh: str) -> Path:
@@ -121,9 +128,11 @@ def loopback_refusal(toward: str = "") -> UsageError:
 
 
 def _start(mesh: str, command: list[str], words: Sequence[str]) -> str:
-    folder = local_folder(mesh)
+    folder, variables, url = local_folder(mesh), {}, option_value(words, "--store")
+    if hide_passwords(url) != url:  # Other users of this host see the arguments.
+        command, variables = [word for word in command if word not in ("--store", url)], {"MESHFLOW_STORE__URL": url}
     try:
-        return node_process.start(folder, mesh, command, {}, "", [*words])
+        return node_process.start(folder, mesh, command, variables, "", [*words])
     except (RuntimeError, OSError) as problem:
         node_process.stop(folder)
         node_process.remove(folder, mesh)

@@ -147,8 +147,9 @@ def log_end(folder: str) -> str:
     """The last lines of the log."""
     log = Path(folder, "node.log")
     lines = log.read_text("utf-8", "replace").splitlines() if log.exists() else ["see its log"]
-    errors = [line[len("error: ") :] for line in lines[-_LOG_LINES:] if line.startswith("error: ")]
-    return "; ".join(errors[-1:] or filter(None, map(str.strip, lines[-_LOG_LINES:]))) or "its log is empty"
+    lines = ["".join(filter(str.isprintable, line)) for line in lines[-_LOG_LINES:]]
+    errors = [line[len("error: ") :] for line in lines if line.startswith("error: ")]
+    return "; ".join(errors[-1:] or filter(None, map(str.strip, lines))) or "its log is empty"
 
 
 def wait(folder: str, timeout_s: float) -> bool:
@@ -185,7 +186,7 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
     if was_there:
         shutil.rmtree(folder)
     if (was_there or is_last) and not nodes(mesh):
-        for runtime in runtime_folders(mesh):
+        for runtime in (each for each in runtime_folders(mesh) if not _has_other_hosts(each)):
             shutil.rmtree(runtime, ignore_errors=True)
             rest = [*runtime.parent.glob("*")]
             if all(each.name.startswith(".taken-") for each in rest):  # Killed nodes leave these (`node/share.py`).
@@ -200,6 +201,15 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
     for parent in (state / "up" / "nodes", state / "up", state, state.parent):
         _remove_if_empty(parent)
     return was_there
+
+
+def _has_other_hosts(runtime: Path) -> bool:
+    """Hosts share their runtime folder if it is below a `TMPDIR` on a network disk."""
+    for path in runtime.glob("nodes/*.json"):
+        with suppress(OSError, ValueError, KeyError):
+            if json.loads(path.read_text("utf-8"))["host"] != socket.gethostname():
+                return True
+    return False
 
 
 def _remove_if_empty(folder: Path) -> None:

@@ -12,7 +12,7 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError
 from meshflow.machines import node_process
 from meshflow.machines.hosts import Notify, host_note, noted_hosts, on_each, status_at
-from meshflow.machines.local_node import key_note, local_folder
+from meshflow.machines.local_node import key_note, local_folder, other_local_hosts
 from meshflow.machines.ssh import folder_on, open_session
 from meshflow.network.folder import runtime_folder, shared_key_path, state_path
 from meshflow.network.ssh import SshError, check_host
@@ -72,7 +72,9 @@ class Teardown:
             MeshflowError: the node does not end.
         """
         folder, state = local_folder(self._mesh), state_path(self._mesh, os.environ)
-        is_last = not noted_hosts(self._mesh) and not self._has_other_nodes(folder)
+        for host in (others := other_local_hosts(self._mesh)):
+            self._notify(f"up has also started a node on {host}; to stop it, type there: meshflow down")
+        is_last = not (others or noted_hosts(self._mesh) or self._has_other_nodes(folder))
         try:
             outcome = STOPPED if self._stop("this host", folder, lambda call, *given: call(*given)) else HAD_ENDED
         except RuntimeError as problem:

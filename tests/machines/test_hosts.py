@@ -20,6 +20,7 @@ from click.testing import CliRunner, Result
 from meshflow.cli.app import cli
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process, packages
+from meshflow.machines.local_node import key_note
 from meshflow.network import relay, remote_host
 from meshflow.network.folder import ADDRESSES_FILE, pool_addresses, pool_folder, runtime_folder, state_path
 from tests.patience import PATIENCE_S
@@ -206,3 +207,37 @@ def test_a_relay_keeps_connections_apart_and_passes_on_their_ends(near_end: rela
             with far:
                 far.sendall(far.recv(1) * 100_000)
             assert answer.read() == bytes([number]) * 100_000
+
+
+def test_down_on_another_login_node_leaves_the_key_of_the_mesh(home: Path) -> None:
+    state = state_path("default", os.environ)
+    node_process.create(node_process.folder_of("default", "@other-login"))
+    for path in (key := state / "mesh.key", key_note("default")):
+        path.touch()
+    result = meshflow("down")
+    assert (result.exit_code, key.exists(), "other-login" in result.stderr) == (0, True, True), result.stderr
+
+
+@pytest.mark.parametrize("host", [socket.gethostname(), "another-host"])
+def test_a_runtime_folder_stays_while_another_host_has_a_node_in_it(host: str, home: Path) -> None:
+    (entry := home / "run/beam/nodes/a.json").parent.mkdir(parents=True)
+    entry.write_text(json.dumps({"host": host, "pid": os.getpid(), "born": "earlier"}))
+    node_process.create(folder := node_process.folder_of("beam", "lab2"))
+    node_process.remove(folder, "beam")
+    assert entry.exists() == (host == "another-host")
+
+
+def test_the_password_of_a_store_is_not_among_the_arguments_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "executable", os.path.abspath("python"))
+    Path("python").write_text('#!/bin/sh\necho "$*" >arguments\necho "$MESHFLOW_STORE__URL" >url\n')
+    Path("python").chmod(0o700)
+    url = "mongodb://me:secret@127.0.0.1:1/runs"
+    assert meshflow("up", "--bind", "127.0.0.1", "--store", url).exit_code == 1
+    assert ("secret" in Path("arguments").read_text(), Path("url").read_text()) == (False, f"{url}\n")
+
+
+def test_the_log_of_a_node_cannot_control_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "executable", os.path.abspath("python"))
+    Path("python").write_text("#!/bin/sh\nprintf 'no \\033]0;title\\007module\\b'\n")
+    Path("python").chmod(0o700)
+    assert meshflow("up", "--bind", "127.0.0.1").stderr.strip().isprintable()
