@@ -226,8 +226,7 @@ class TaskEnded(Struct, tag=62):
     """A line for each of the rows, which names it for people; empty: they have no labels."""
     needs: str = ""
     """With `rows`: a line for each, with what its functions say that it needs. With `retry`: the attempt has run out of
-    memory, or a guest has cut it (LOST), and the next one needs this.
-    Empty: nothing changes."""
+    memory, or a guest has cut it (LOST), and the next one needs this. Empty: nothing changes."""
 
 
 class PackStarted(Struct, tag=74):

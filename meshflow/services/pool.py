@@ -1,4 +1,4 @@
-"""The process that submits the jobs of one pool for a node (`node/pools.py`). The rules are in `core/pools.py`."""
+"""The process that submits the jobs of one pool for a node (`node/side_processes.py`), by `core/pools.py`."""
 
 import time
 from functools import partial
