@@ -2,6 +2,7 @@
 
 import signal
 import subprocess
+import time
 
 import pytest
 
@@ -55,14 +56,18 @@ def test_the_first_signal_waits_for_the_task_and_the_second_does_not(mesh: RealM
     assert printed(run) == ["through the gate"]
 
 
-def test_task_reruns_when_all_processes_of_node_get_sigterm(mesh: RealMesh) -> None:
+@pytest.mark.parametrize("is_server_first", [False, True])
+def test_task_reruns_when_all_processes_of_node_get_sigterm(mesh: RealMesh, is_server_first: bool) -> None:
     """As service managers and batch systems do."""
     mesh.start("first", slots=1)
     mesh.await_ready()
-    run = mesh.submit(mesh.write("gated.py", GATED))
-    eventually((mesh.work / "pids").exists, "the task runs")
-    node = mesh.pid("first")
-    for pid in (*process_tree.descendants(node, process_tree.children_by_parent()), node):
+    with_package = GATED.replace("import os,", "import yaml, os,").replace('print("through', 'print(yaml, "through')
+    run = mesh.submit(mesh.write("gated.py", with_package))
+    task = int(eventually(lambda: (mesh.work / "pids").exists() and (mesh.work / "pids").read_text(), "the task runs"))
+    node, children = mesh.pid("first"), process_tree.children_by_parent()
+    server = [parent for parent, own in children.items() if task in own]
+    for pid in (*(server if is_server_first else process_tree.descendants(node, children)), node):
+        time.sleep(0.05 * (is_server_first and pid == node))  # The node notices the loss before its own signal.
         process_tree.send_signal(pid, signal.SIGTERM)
     assert mesh.await_exit("first") == 0
     (mesh.work / "gate").touch()

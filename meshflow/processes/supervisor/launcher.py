@@ -30,6 +30,9 @@ from meshflow.system import out_of_memory, process_tree
 if TYPE_CHECKING:
     import asyncio
 
+LOST_WITH_SERVER = "was lost with the process that starts them"
+"""How the end of a task process begins if its fork server has ended."""
+
 _START = """\
 import gc, sys
 gc.disable()
@@ -321,7 +324,7 @@ class ServerLink:
     def _lose_server(self) -> None:
         self.drop()
         process_tree.kill_trees(pid for pid in self._pids.values() if pid is not None)
-        end = f"was lost with the process that starts them, which {self._reap_server()}"
+        end = f"{LOST_WITH_SERVER}, which {self._reap_server()}"
         for number in list(self._pids):
             self._end(number, end)
 

@@ -35,6 +35,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
+from meshflow.processes.supervisor.launcher import LOST_WITH_SERVER
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
@@ -96,7 +97,8 @@ class SupervisorEvents(Protocol):
         value of another task is inline, unless it is in `result`. `persist` is that of its job."""
 
     def terminated(self, finished: Finished) -> None:
-        """The attempt has failed, because a program other than the node has ended its process with SIGTERM."""
+        """The attempt has failed, because a program other than the node has ended its process with SIGTERM, or
+        perhaps its fork server."""
 
 
 class Supervisor:
@@ -311,8 +313,8 @@ class Supervisor:
             )
             if not runs_again:
                 self._allocator.requeue(self._singles(each, each.ended_count + 1))
-                is_foreign = not process.end_reason and end.endswith("killed by SIGTERM")
-                report = self._events.terminated if is_foreign else self._events.finished
+                is_foreign = end.endswith("killed by SIGTERM") or end.startswith(LOST_WITH_SERVER)
+                report = self._events.terminated if is_foreign and not process.end_reason else self._events.finished
                 self._finish(each, process.end_reason or _exit_reason(end), report, process.oom_bytes)
                 continue
             if each.timeout is not None:
