@@ -52,10 +52,15 @@ class PoolCommand(Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the words before `--` as usual."""
         end = args.index("--") if "--" in args else len(args)
-        if not any(word.partition("=")[0] in ("--slurm", "--batch") for word in args[:end]):
-            end = len(args)
+        is_pool = any(word.partition("=")[0] in ("--slurm", "--batch") for word in args[:end])
+        end = end if is_pool else len(args)
         ctx.meta[_KEY] = {"words": tuple(args[end + 1 :])}
-        return super().parse_args(ctx, args[:end])
+        try:
+            return super().parse_args(ctx, args[:end])
+        except click.NoSuchOption as problem:
+            if not is_pool:
+                raise
+            raise click.UsageError(f"{problem.format_message()} Those of sbatch go after --: {_EXAMPLE}", ctx) from None
 
 
 def pool_options(function: F) -> F:
@@ -192,6 +197,7 @@ def _template(
         setup=request.setup,
         python=python or sys.executable,
         node_words=tuple(word for words in passed.values() for word in words),
+        path=os.environ.get("PATH", ""),
         working_folder=os.getcwd(),
         config_file=str(config.path.absolute()) if config.path else "",
         key_file=mesh.key_file or str(shared_key_path(state_path(mesh.name, os.environ))),

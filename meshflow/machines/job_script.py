@@ -30,6 +30,7 @@ _SCRIPT = """\
 # A job of the MeshFlow pool {pool}: one node, which leaves when it is idle.
 exec >>{output} 2>&1
 cd {working_folder} || cd || exit
+export PATH={path}:"$PATH"
 {setup}
 # The first word is where to listen, and the second has the nodes to join. The file goes with the pool.
 read -r bind join <{addresses} || exit
@@ -61,6 +62,7 @@ def job_script(pool: Pool, name: str) -> str:
         pool=pool.name,
         output=quote(str(output_path(pool, name))),
         working_folder=quote(template.working_folder),
+        path=quote(":".join(filter(None, (os.path.dirname(template.python), template.path))) or os.defpath),
         setup=setup if template.setup else "",
         addresses=quote(os.path.join(pool.folder, ADDRESSES_FILE)),
         config=f" MESHFLOW_CONFIG={quote(template.config_file)}" if template.config_file else "",

@@ -32,6 +32,8 @@ class JobTemplate(Struct):
     working_folder: str = ""
     config_file: str = ""
     key_file: str = ""
+    path: str = ""
+    """The `PATH` of the command that has made the pool, which the login shell of a job may have replaced."""
 
 
 class Pace(Struct):

@@ -1,5 +1,6 @@
 """The state of pools and of their jobs, and what a person must do for them."""
 
+import re
 from collections.abc import Sequence
 
 from meshflow.core.pools import MAX_FAILURES, is_paused, offer_of, submitter_of
@@ -8,6 +9,9 @@ from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import MAX_AMOUNT, amounts_of, to_text
 from meshflow.protocol.structs import Struct
 from meshflow.views.nodes import NodeReport, Problem
+
+_NEVER = re.compile(r"Partition(TimeLimit|NodeLimit|Config|Down|Inactive)|Invalid|BadConstraints|\w*Max\w*PerJob\w*")
+"""Reasons of Slurm that do not pass by waiting. Source: squeue(1)."""
 
 
 class JobReport(Struct):
@@ -78,6 +82,9 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
         elif pool.failures and not pool.measured:
             text = f"{subject} tries another job; {_failure_text(pool, pool.failures[-1])}"
             found.append(Problem("pool_job_failed", text, "", _output(pool)))
+        if stuck := [job for job in report.jobs if _NEVER.match(job.reason)]:
+            text = f"job {stuck[0].name} of {subject} cannot start as it is: {stuck[0].reason}"
+            found.append(Problem("pool_job_stuck", text, "repeat its meshflow up with another time, size or partition"))
         if report.node and pool.problem:
             found.append(Problem("batch_error", f"{subject} tries again later: {pool.problem}"))
     return found

@@ -24,6 +24,7 @@ def up(tmp_path: Path, line: str) -> Result:
         ("--slurm 0 --time 8h", "range"),
         ("--time 8h -- -p short", "are for batch jobs"),
         ("--slurm 2 --batch 2 --time 8h", "not both"),
+        ("--slurm 2 --time 8h -p short", "go after --"),
         ("--slurm 2 --time 8h short", "go after --"),
         ("--slurm 2 --time 8h -- -t 5", "the pool sets the time"),
         ("--slurm 2 --time 8h -- --time=5", "the pool sets the time"),

@@ -348,3 +348,16 @@ def test_status_does_not_miss_a_node_for_the_queue_of_a_pool() -> None:
     assert [(each.text[:6], each.fix) for each in find_problems(reports, [])] == [
         ("2 jobs", "meshflow node --queues task")
     ]
+
+
+@pytest.mark.parametrize(
+    ("reason", "codes"),
+    [
+        ("Priority", []),
+        ("PartitionTimeLimit", ["pool_job_stuck"]),
+        ("QOSMaxWallDurationPerJobLimit", ["pool_job_stuck"]),
+    ],
+)
+def test_a_job_that_will_be_pending_for_ever_is_a_problem(reason: str, codes: list[str]) -> None:
+    own = replace(pool(), jobs=(PoolJob(1, phase=Phase.PENDING, state="PENDING", reason=reason),))
+    assert [each.code for each in pool_problems(pool_reports([own], [NodeReport(LOGIN, status())]))] == codes

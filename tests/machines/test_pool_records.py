@@ -130,6 +130,9 @@ def test_the_script_starts_a_guest_with_its_own_folders_and_the_current_addresse
         {"HOME": str(tmp_path), "TMPDIR": str(tmp_path), "PATH": os.defpath},
     )
     write_addresses(own, "0.0.0.0 tcp://192.0.2.1:1\n")
+    with_path = job_script(replace(own, template=replace(own.template, path="/a b", setup='echo "$PATH"')), "p-abc-2")
+    subprocess.run(["bash"], input=with_path, text=True, env=environment, check=True)
+    assert last_output(own, "p-abc-2")[0] == f"{folder}:/a b:{os.defpath}"
     subprocess.run(["bash"], input=script, text=True, env=environment, check=True)
     (line,) = last_output(own, "p-abc-1")
     assert line.startswith(f"tcp://192.0.2.1:1 yes {tmp_path}/tmp.")
