@@ -38,7 +38,7 @@ DEFAULT_QUEUES = ("workflow", "dag", "task")
 
 _IMPORTS_OF_TESTS = ["pytest", "meshflow.client.async_client", "meshflow.client.local_mesh"]
 
-PRELOAD = {"MESHFLOW_NODE__PRELOAD": str(_IMPORTS_OF_TESTS)}
+PRELOAD = {"MESHFLOW_NODE__PRELOAD": ",".join(_IMPORTS_OF_TESTS)}
 """For nodes that run many functions of test files. Otherwise each task process imports these modules with its file."""
 
 _POLL_S = 0.02
