@@ -162,7 +162,8 @@ class ClusterMember:
         return self.coordinator.is_member and is_sharded(self._layout)
 
     def _check_majority(self) -> None:
-        has_majority = self.coordinator.has_majority or self._is_starting
+        # A guest has no keys that could be outdated, so its clients wait, as they do for the store.
+        has_majority = self.coordinator.has_majority or self._is_starting or not self._voter
         if has_majority == bool(self._forwarder.refusal):
             if self.replica.sessions is not None and not has_majority:
                 self._drop_unsafe_replies(self.replica.sessions)

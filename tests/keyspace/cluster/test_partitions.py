@@ -153,3 +153,17 @@ def test_keepers_of_guests_serve_keys_but_take_neither_them_nor_the_majority_alo
     assert Client(guests[0]).ask("GET", "key") == b"kept"
     permanent.member.leave()
     assert permanent.member.is_free  # It must save the keys, and not wait for a guest to take them.
+
+
+def test_clients_of_a_guest_wait_until_the_host_with_the_keys_is_back() -> None:
+    world = World(hosts=1)
+    permanent, guest = *world.nodes.values(), world.start(Host(""))
+    world.run(3.0)
+    world.kill(permanent)
+    world.run(DETECTION_S + 1.0)
+    (client := Client(guest)).send(["INCR", "count"])
+    world.run(15.0)
+    assert (client.replies, client.is_lost) == ([], False)
+    world.start(permanent.host)
+    world.until(lambda: bool(client.replies))
+    assert client.replies == [1]
