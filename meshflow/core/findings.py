@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Port, Software
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.resources import GPUS, amounts_of, lacking, size_text, total_of
+from meshflow.protocol.resources import DURATION, GPUS, amounts_of, lacking, size_text, total_of
 from meshflow.protocol.structs import Struct
 
 K = TypeVar("K")
@@ -311,9 +311,10 @@ def _disks(site: Site) -> Iterator[Finding]:
     move_temporary = "start its nodes with TMPDIR on a local disk, such as TMPDIR=/var/tmp"
     keeps_store = member is None or member.replica is not None or state.path in member.store
     yield from _space(state, f"the state folder {state.path} {where}", move_state)
-    if state.network:
+    is_for_jobs = member is not None and (member.pools or DURATION in total_of(member))
+    if state.network and not is_for_jobs:
         text = f"the state folder {state.path} {where} is on {state.network}, which is slow, and can keep no replica"
-        yield Finding("state_on_network", text, move_state)
+        yield Finding("state_on_network", text, f"unless batch jobs must share it: {move_state}")
     if state.is_in_memory and keeps_store:
         text = f"the state folder {state.path} {where} is in memory, so its store is lost when the host restarts"
         yield Finding("state_in_memory", text, move_state)

@@ -7,7 +7,7 @@ import pytest
 from meshflow.core.findings import Site, Use, is_expected, judge, listed, sample, unmarked_folders
 from meshflow.ids import NodeId
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Folder, Gpus, Port, Software
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member, PoolOffer, Status
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import replace
 
@@ -160,3 +160,8 @@ def test_dead_node_is_missed_unless_it_was_a_guest_or_has_a_successor() -> None:
 
 def test_long_lists_are_cut() -> None:
     assert listed(map(str, range(100))) == "0, 1, 2, 3, 4 and 95 more"
+
+
+@pytest.mark.parametrize("own", [{"pools": (PoolOffer("p", ("task",), "", ""),)}, {"resources": "cpus=2 duration=60"}])
+def test_batch_jobs_need_their_state_folder_on_the_network(own: dict[str, Any]) -> None:
+    assert codes(node("a", member("a", **own), state=Disk("/state", ROOM, "NFS"))) == []
