@@ -11,6 +11,7 @@ from pathlib import Path
 from shlex import join, quote
 
 from meshflow.config.amounts import memory_bytes
+from meshflow.machines.batch import job_memory_mib
 from meshflow.machines.deploy.launch import Launch
 from meshflow.network.folder import shared_key_path
 from meshflow.store.location import is_automatic
@@ -18,10 +19,6 @@ from meshflow.store.open import is_mongo
 
 MESH = "batch"
 """The default name of its mesh, so that it is not mixed up with one that runs outside of jobs."""
-
-_MIB = 1024 * 1024
-_NODES_MIB = 512
-"""The memory for the nodes themselves."""
 
 _SCRIPT = """\
 #!/bin/bash
@@ -115,7 +112,7 @@ def script(launch: Launch, state: Path, store_url: str, node_count: int, time_s:
         "--ntasks-per-node=1",
         f"--cpus-per-task={slots}" if slots else "--exclusive",
         f"--time={math.ceil(time_s / 60)}",
-        *([f"--mem={math.ceil(memory_bytes(memory) / _MIB) + _NODES_MIB}M"] if memory else []),
+        *([f"--mem={job_memory_mib(memory_bytes(memory))}M"] if memory else []),
         *([f"--gres=gpu:{gpus}"] if int(gpus := launch.value("--gpus", "0")) else []),
     ]
     python, key_file = quote(launch.python), quote(launch.value("--key-file", str(shared_key_path(state / mesh))))
