@@ -84,11 +84,12 @@ def test_output_can_expire_before_its_run() -> None:
     assert (bench.runs, bench.events) == (1, [StoreCleaned(1, 1, 7)])
 
 
-def test_only_lowest_non_draining_node_cleans() -> None:
+@pytest.mark.parametrize("leaving", [{"is_draining": True}, {"lifetime_s": 60}])
+def test_only_lowest_node_that_stays_cleans(leaving: dict) -> None:
     bench = Bench(RetentionSettings(keep=0))
     bench.run_until(50_000.0, LOWER, HIGHER)
     assert bench.runs == 1
-    bench.run_until(100_000.0, member(LOWER.id, is_draining=True), HIGHER)
+    bench.run_until(100_000.0, member(LOWER.id, **leaving), HIGHER)
     assert bench.runs == 0
 
 

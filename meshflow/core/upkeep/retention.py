@@ -1,4 +1,4 @@
-"""Automatic removal of old runs: the node with the lowest id cleans the store regularly.
+"""Automatic removal of old runs: the permanent node with the lowest id cleans the store regularly.
 
 This is off unless a setting says how long runs are kept, because results may be impossible to measure again. If this
 node dies, the next one continues at its own next time. Two nodes that clean at the same time do no harm.
@@ -48,11 +48,11 @@ class Retention:
         """Perform the next step, if it is due and this node is responsible."""
         if now < self._due_at:
             return []
-        if me.is_draining:
+        if not me.may_own:
             self._due_at = math.inf  # the next cleaning does the rest
             return []
         if self._cleaning is None:
-            if any(member.id < me.id and not member.is_draining for member in alive):
+            if any(member.id < me.id and member.may_own for member in alive):
                 self._due_at = now + self._settings.clean_s
                 return []
             self._cleaning = Cleaner(self._rules(wall_at), wall_at)
