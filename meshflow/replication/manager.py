@@ -9,6 +9,7 @@ Invariants:
 """
 
 import logging
+import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -44,6 +45,8 @@ _MAX_FAILURES = 3
 
 _RESTART_S = 15.0
 """The time between the restarts of two servers after a key was revoked, which end the connections made with it."""
+
+_SHARED = "another host seems to use its state folder; give it one of its own with MESHFLOW_STATE_DIR"
 
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -115,7 +118,7 @@ class ReplicaManager:
         if now.is_store_failing:
             with suppress(StoreUnavailable):
                 undo_broken_move(self._state, now.location, now.keys)
-        if not self._is_wanted or not self._has_program() or not self._folder.acquire():
+        if not self._is_wanted or not self._has_program() or not self._has_folder(now):
             return
         offers = rules.candidates(now.members, now.location.name)
         identity = self._identity(now)
@@ -148,6 +151,15 @@ class ReplicaManager:
             self._program = find_program(self._state)
             self._report("")
         return bool(self._program)
+
+    def _has_folder(self, now: Situation) -> bool:
+        """Whether this node looks after the replica. Another one of its host may do that, or an earlier server may
+        still be ending, so nothing is logged."""
+        is_own = self._folder.acquire()
+        is_shared = not is_own and sum(each.host == socket.gethostname() for each in now.members) <= 1
+        if is_shared or self.problem == _SHARED:
+            self.problem = _SHARED if is_shared else ""
+        return is_own
 
     def _identity(self, now: Situation) -> Identity:
         """That of the replica, with the place at which its server listens, or will."""
