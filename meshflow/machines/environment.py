@@ -138,7 +138,13 @@ def _create(target: Path, base: str, version: str) -> list[str]:
 
 def _install_what_can_be(installer: list[str], requirements: list[str]) -> None:
     """An installer refuses all if one is not in the index, as many packages of conda are not."""
-    if requirements and run([*installer, *requirements])[0] and len(requirements) > 1:
+    if not requirements or not run([*installer, *requirements])[0]:
+        return
+    if len(requirements) == 1:  # Another release of the same minor version is better than none.
+        minor = re.match(r".*==\d+\.\d+\.", requirements[0])
+        if minor:
+            run([*installer, f"{minor[0]}*"])
+    else:
         half = len(requirements) // 2
         _install_what_can_be(installer, requirements[:half])
         _install_what_can_be(installer, requirements[half:])

@@ -241,3 +241,16 @@ def test_the_log_of_a_node_cannot_control_the_terminal(monkeypatch: pytest.Monke
     Path("python").write_text("#!/bin/sh\nprintf 'no \\033]0;title\\007module\\b'\n")
     Path("python").chmod(0o700)
     assert meshflow("up", "--bind", "127.0.0.1").stderr.strip().isprintable()
+
+
+def test_a_version_that_the_index_lacks_is_replaced_by_one_of_its_minor_version(monkeypatch):
+    installed = []
+
+    def run(command):
+        is_there = not {"numpy==2.5.4", "absent==1"} & {*command}
+        installed.extend(command * is_there)
+        return int(not is_there), "", ""
+
+    monkeypatch.setattr(environment, "run", run)
+    environment._install_what_can_be([], ["absent==1", "numpy==2.5.4", "zope.interface==7.1.0"])
+    assert installed == ["numpy==2.5.*", "zope.interface==7.1.0"]

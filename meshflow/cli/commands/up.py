@@ -136,7 +136,7 @@ def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
     if not names and (outcome := teardown.stop_local()) != NOT_STARTED:
         results.append(("here", outcome))
     if not results or any(outcome == NOT_STARTED for _, outcome in results):
-        hint("down stops only what up has started; other nodes leave by: meshflow stop NODE")
+        hint("down stops only what up has started from this host; other nodes leave by: meshflow stop NODE")
     _report(results)
 
 
