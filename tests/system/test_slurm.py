@@ -177,7 +177,7 @@ def test_pools_show_why_their_jobs_fail_or_wait(slurm: Slurm, login: RealMesh) -
 
     eventually(lambda: "is paused after 3 failed jobs" in succeed(login, "status"), "the pool is paused")
     assert ": no such module" in succeed(login, "status")
-    assert [each["code"] for each in ask(login, "status")["warnings"]] == ["pool_paused"]
+    assert [each["code"] for each in ask(login, "status")["warnings"]] == ["pool_paused", "pool_job_stuck"]
     assert len([call for call in slurm.calls("sbatch") if "-J batch-" in call]) == 3
 
     succeed(login, *broken, "true")
