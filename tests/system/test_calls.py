@@ -10,8 +10,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import CancelledError, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -34,14 +35,33 @@ cloudpickle.register_pickle_by_value(sys.modules[__name__])  # task processes ne
 
 PROGRAM = """
 import sys, time
+from pathlib import Path
 from meshflow.client.client import Client
+def sleep(mark):
+    Path(mark).touch()
+    time.sleep(100)
 client = Client()
 client.gather(client.map(abs, range(100)))
-futures = [client.submit(time.sleep, 100) for _ in range(2)]
-while not all(future.running() for future in futures):
+marks = [Path(sys.argv[1], name) for name in "ab"]
+futures = [client.submit(sleep, str(mark)) for mark in marks]
+# A future also counts as running while its call waits behind the other one, in the same process.
+while not all(mark.exists() for mark in marks):
     time.sleep(0.01)
 print("called", flush=True)
 """
+
+
+@contextmanager
+def program_with_two_calls(mesh: RealMesh, folder: Path, more: str) -> Iterator[subprocess.Popen[bytes]]:
+    """A program of which two long calls have begun."""
+    command = [sys.executable, "-c", PROGRAM + more, str(folder)]
+    with subprocess.Popen(command, env=mesh.environment, stdout=subprocess.PIPE, cwd=mesh.work) as program:
+        try:
+            assert program.stdout is not None
+            assert program.stdout.readline() == b"called\n"
+            yield program
+        finally:
+            program.kill()
 
 
 def shared_square(number: int) -> int:
@@ -160,14 +180,8 @@ def test_results_exceeding_message_limit_in_total_are_returned(client: Client) -
 
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["kill -9", "exit"])
-def test_calls_are_cancelled_when_their_program_exits(calm: RealMesh, is_killed: bool) -> None:
-    more = "time.sleep(100)" if is_killed else "# no close()"
-    program = subprocess.Popen(
-        [sys.executable, "-c", PROGRAM + more], env=calm.environment, stdout=subprocess.PIPE, cwd=calm.work
-    )
-    assert program.stdout is not None
-    with program.stdout:
-        assert program.stdout.readline() == b"called\n"
+def test_calls_are_cancelled_when_their_program_exits(calm: RealMesh, tmp_path: Path, is_killed: bool) -> None:
+    with program_with_two_calls(calm, tmp_path, "time.sleep(100)" if is_killed else "# no close()") as program:
         if is_killed:
             eventually(lambda: calm.running_count() == 2, "the node runs them")
             program.kill()
@@ -176,13 +190,8 @@ def test_calls_are_cancelled_when_their_program_exits(calm: RealMesh, is_killed:
     eventually(lambda: calm.running_count() == 0, "the node ends them", promised(4.0 if is_killed else 1.9))
 
 
-def test_calls_of_suspended_program_keep_running_while_other_clients_connect(calm: RealMesh) -> None:
-    program = subprocess.Popen(
-        [sys.executable, "-c", PROGRAM + "time.sleep(100)"], env=calm.environment, stdout=subprocess.PIPE, cwd=calm.work
-    )
-    assert program.stdout is not None
-    with program.stdout:
-        assert program.stdout.readline() == b"called\n"
+def test_calls_of_suspended_program_keep_running_while_other_clients_connect(calm: RealMesh, tmp_path: Path) -> None:
+    with program_with_two_calls(calm, tmp_path, "time.sleep(100)") as program:
         eventually(lambda: calm.running_count() == 2, "the node runs them")
         program.send_signal(signal.SIGSTOP)
         until = time.monotonic() + 4.0
@@ -190,8 +199,6 @@ def test_calls_of_suspended_program_keep_running_while_other_clients_connect(cal
             with calm.connect() as other:
                 other.nodes()
             assert calm.running_count() == 2
-        program.kill()
-        program.wait(PATIENCE_S)
     eventually(lambda: calm.running_count() == 0, "the node ends them")
 
 
