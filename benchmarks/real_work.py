@@ -70,7 +70,7 @@ SYSTEMS = {
 }
 
 
-def measure(work: Collection[str] = ROUNDS, keys: Collection[str] = SYSTEMS, rounds: int = 0) -> Report:
+def measure(work: Collection[str] = _SAVED["real_work"], keys: Collection[str] = SYSTEMS, rounds: int = 0) -> Report:
     """These kinds of work on these systems. `rounds`: how often; 0: as in `ROUNDS`."""
     values: dict[tuple[str, str, str], list[float]] = {}
     versions: dict[str, str] = {}
