@@ -4,14 +4,15 @@ import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.outcomes import CallResults, LargeResult
+from meshflow.core.dispatch.dispatch import permanent
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
-from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned
+from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
-from tests.core.builders import ANN, BOB, RUN
+from tests.core.builders import ANN, BOB, RUN, member
 from tests.core.calling import CALLS, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
 
 # --- nodes that go, and what gets lost ---
@@ -31,6 +32,36 @@ def test_at_most_once_call_fails_when_its_node_dies() -> None:
     calling.meet(BOB)
     assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, and it may be made at most once")]
     assert calling.caller.is_idle
+
+
+GUEST = member(BOB, lifetime_s=3600.0, resources="cpus=2 duration=3000")
+
+
+@pytest.mark.parametrize("is_guest_first", [True, False])
+def test_at_most_once_call_waits_for_a_permanent_node(is_guest_first: bool) -> None:
+    calling = Calling(report_s=1.0)
+    calling.caller.set_members([GUEST] if is_guest_first else [])
+    calling.add(b"once", function=ONCE)
+    calling.caller.set_members([GUEST])
+    calling.add(b"plain")
+    calling.grant(BOB, 100, now=1.0)
+    messages = calling.pop(BOB)
+    assert [job.calls for each in messages if isinstance(each, Work) for job in each.jobs] == [(b"plain",)]
+    (reported,) = [each.calls for each in messages if isinstance(each, ReportsAck)]
+    assert {each.function: each.queue for each in reported} == {"once": permanent("task"), "square": "task"}
+    assert calling.caller.unserved == {permanent("task"): 1}
+
+    calling.caller.set_members([GUEST, member(ANN)])
+    calling.grant(ANN, 100, now=1.0)
+    assert [job.calls for job in calling.jobs(ANN)] == [(b"once",)]
+
+
+@pytest.mark.parametrize(("needs", "is_told"), [("cpus=2", False), ("duration=60", True)])
+def test_guest_hears_of_at_most_once_call_only_with_a_duration(needs: str, is_told: bool) -> None:
+    calling = Calling()
+    calling.caller.set_members([GUEST])
+    calling.add(b"7", function=replace(ONCE, needs=needs), now=1.0)
+    assert any(each.wants for each in calling.pop(BOB, Wanted)) == is_told
 
 
 def test_at_most_once_call_returned_unstarted_is_redispatched() -> None:

@@ -11,6 +11,7 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 from collections import deque
 from typing import Protocol
 
+from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import Struct, field
 
 TARGET_S = 0.005
@@ -69,6 +70,11 @@ class Function(Struct):
     def is_alone(self) -> bool:
         """Whether each call is sent separately."""
         return self.timeout_s is not None or self.at_most_once or bool(self.needs)
+
+    @property
+    def avoids_guests(self) -> bool:
+        """Whether a call would fail if a guest cut it, and nobody knows how long it takes."""
+        return self.at_most_once and DURATION not in amounts_of(self.needs)
 
 
 class LargeArguments(Protocol):

@@ -71,10 +71,6 @@ _FIRST_REPORT_S = 0.03
 _MOST_REPORTED = 50
 
 
-def _kind(function: Function) -> tuple[str, str, str, bool]:
-    return function.name, function.queue, function.needs, function.is_local
-
-
 class Caller:
     """The calls of the client `me`. `address` is the address to which processes on its host connect. `control` contains
     the functions for calls that were sent to them."""
@@ -392,11 +388,14 @@ class Caller:
 
     def _open_calls(self) -> tuple[OpenCalls, ...]:
         out = [*self._leases.open_calls(), *(call for calls in self._batches.values() for call in calls)]
-        sent, waiting = Counter(_kind(call.function) for call in out), Counter[tuple[str, str, str, bool]]()
+        sent, waiting = Counter(self._kind(call.function) for call in out), Counter[tuple[str, str, str, bool]]()
         for function, count in self._waiting.counts().items():
-            waiting[_kind(function)] += count
+            waiting[self._kind(function)] += count
         most = (sent + waiting).most_common(_MOST_REPORTED)
         return tuple([OpenCalls(self._run, *key[:2], sent[key], waiting[key], *key[2:]) for key, _ in most])
+
+    def _kind(self, function: Function) -> tuple[str, str, str, bool]:
+        return function.name, self._waiting.queue_of(function), function.needs, function.is_local
 
     def _dispatch(self, now: float) -> list[Effect]:
         """Send calls to nodes, and tell them how many calls wait."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
-from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.dispatch import Dispatcher, permanent
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import RunId
 from meshflow.protocol.member import Member
@@ -77,9 +77,18 @@ class WaitingCalls:
         """The number of calls that wait on queues without any node, by queue."""
         counts: dict[str, int] = {}
         for function in dict.fromkeys(line.function for line in self._places.values()):
-            if _queue_name(function) not in self.slots:
-                counts[function.queue] = counts.get(function.queue, 0) + len(self._lines[function].waiting)
+            if self._place_queue(function) not in self.slots:
+                queue = self.queue_of(function)
+                counts[queue] = counts.get(queue, 0) + len(self._lines[function].waiting)
         return counts
+
+    def queue_of(self, function: Function) -> str:
+        """The queue on which the calls of a function wait, as people and pools see it."""
+        is_permanent = self._dispatcher.expects_guests and function.avoids_guests
+        return permanent(function.queue) if is_permanent else function.queue
+
+    def _place_queue(self, function: Function) -> str:
+        return function.queue + _LOCAL if function.is_local else self.queue_of(function)
 
     def line(self, function: Function) -> CallQueue:
         """The line of a function with waiting or running calls."""
@@ -143,7 +152,7 @@ class WaitingCalls:
         more."""
         unservable: list[Call] = []
         for line in self._lines.values():
-            if line.function.is_local and _queue_name(line.function) not in self.slots and line.waiting:
+            if line.function.is_local and self._place_queue(line.function) not in self.slots and line.waiting:
                 unservable += line.waiting
                 line.waiting.clear()
                 self._touch(line.function)
@@ -180,11 +189,17 @@ class WaitingCalls:
         members = [_with_local_queues(member) if is_local(member) else member for member in members]
         slots: dict[str, int] = {}
         for member in members:
-            for queue in () if member.is_draining else member.queues:
+            queues = member.queues if member.is_guest else (*member.queues, *map(permanent, member.queues))
+            for queue in () if member.is_draining else queues:
                 count = slots.get(queue, 0) + member.slots
                 slots[queue] = min(count, self._settings.max_out or count)
         self.slots = slots
+        expected_guests = self._dispatcher.expects_guests
         self._dispatcher.set_members(members)
+        if self._dispatcher.expects_guests != expected_guests:
+            for line in [line for line in self._lines.values() if line.places and line.function.avoids_guests]:
+                self._set_places(line, 0)
+                self._touch(line.function)
 
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
@@ -237,15 +252,16 @@ class WaitingCalls:
 
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
+        queue = self._place_queue(function)
         while len(line.places) < count:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
             if function.needs:
-                place = function.queue, function.priority
+                place = queue, function.priority
                 self._dispatcher.push_tasks(self._run, (self._last_number,), *place, needs=function.needs)
             else:
-                self._dispatcher.push([Waiting(self._run, self._last_number)], _queue_name(function), function.rank)
+                self._dispatcher.push([Waiting(self._run, self._last_number)], queue, function.rank)
         while len(line.places) > count:
             number = line.places.pop()
             del self._places[number]
@@ -314,10 +330,6 @@ class RoundRobin:
 
     def _queue_of(self, function: Function) -> str:
         return "" if self._has_one_queue else function.queue
-
-
-def _queue_name(function: Function) -> str:
-    return function.queue + _LOCAL if function.is_local else function.queue
 
 
 def _with_local_queues(member: Member) -> Member:
