@@ -64,6 +64,17 @@ def test_a_task_with_settings_of_libraries_avoids_old_nodes_which_would_ignore_t
     assert (digest in later.with_settings, later.is_empty, later.kinds) == (bool(settings), not settings, [])
 
 
+@pytest.mark.parametrize("has_new_node", [False, True])
+def test_submission_warns_if_settings_of_libraries_will_be_ignored(has_new_node, caplog):
+    submission = pack_dag("w", workflow(lambda: give())())
+    ((name, dag),) = submission.dags.items()
+    (payload,) = pack_tasks([ShellTask("step", "true")], library_settings={"numpy.errors": b"raise"})[1].values()
+    submission = SimpleNamespace(dags={name: replace(dag, payloads=dict.fromkeys(dag.payloads, payload))})
+    members = [OLD, member(ANN, build=BUILD)] if has_new_node else [OLD]
+    check_nodes(workflow_record(), submission, SimpleNamespace(living=lambda: members, nodes=list))
+    assert ["do not hold on the queue 'task'" in each for each in caplog.messages] == [True] * (not has_new_node)
+
+
 def test_keep_going_is_refused_beside_any_old_node():
     with pytest.raises(UsageError, match="do not know --keep-going; upgrade bob"):
         check(lambda: give(), [OLD, member(ANN, build=BUILD)], keep_going=True)

@@ -70,3 +70,12 @@ def only_old(queue: str, members: Sequence[Member]) -> list[Member]:
     """The nodes that serve a queue, if all of them are old."""
     serving = [each for each in members if queue in each.queues and not each.is_draining]
     return serving if all(map(is_old, serving)) else []
+
+
+def ignored_settings(queue: str, members: Sequence[Member]) -> str:
+    """The warning for work on this queue that has seeds or settings of libraries; empty: they will hold."""
+    names = ", ".join(sorted(each.name for each in only_old(queue, members)))
+    return names and (
+        f"the seeds and settings of libraries that the program has made do not hold on the queue {queue!r}, "
+        f"because all its nodes have MeshFlow 0.1.0; upgrade {names}, or start another node"
+    )

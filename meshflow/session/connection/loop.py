@@ -34,6 +34,8 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import LargeResult
+from meshflow.core.dispatch.dispatch import plain_queue
+from meshflow.core.run.old_nodes import ignored_settings, is_old
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.models import job_needs
@@ -50,6 +52,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord, Value
+from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
 from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
@@ -159,6 +162,8 @@ class ClientLoop:
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
         self._unmet: set[tuple[str, str]] = set()
+        self._has_old_nodes = False
+        self._warned_of_settings: set[str] = set()
         self._update_members(members)
         self._thread = threading.Thread(target=self._run, name="meshflow-client", daemon=True)
         self._thread.start()
@@ -177,6 +182,8 @@ class ClientLoop:
             raise RuntimeError("no further calls are possible: the client is closed, or the program ends")
 
         def add() -> Sequence[Effect]:
+            if self._has_old_nodes:
+                self._warn_of_settings(calls[0].function.queue, code)
             if isinstance(calls[0], KeyedCall):
                 self._cache.add(calls, code)
             else:
@@ -531,6 +538,7 @@ class ClientLoop:
     def _update_members(self, members: Sequence[Member]) -> None:
         alive = {member.id: member for member in members if member.status in (Status.ALIVE, Status.SUSPECT)}
         self._members = list(alive.values())
+        self._has_old_nodes = any(map(is_old, self._members))
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.close(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())
@@ -563,11 +571,22 @@ class ClientLoop:
         for queue in [queue for queue, count in self._unserved.items() if count == _WARN_AFTER]:
             served = "; ".join(f"{member.name} serves {', '.join(member.queues)}" for member in self._members)
             _LOG.warning(
-                "no node serves the queue %r (calls that wait for one: %d); of those that are there, %s",
+                "no node serves the queue %r (calls that wait for one: %d); of those that are there, %s%s",
                 queue,
                 unserved[queue],
                 served or "there is none",
+                ""
+                if queue == plain_queue(queue)
+                else "; guests get a call with at_most_once only if it has a duration",
             )
+
+    def _warn_of_settings(self, queue: str, code: bytes) -> None:
+        from meshflow.sources.state.call_settings import settings_in  # Programs without calls do not need it.
+
+        warning = "" if queue in self._warned_of_settings else ignored_settings(queue, self._members)
+        if warning and settings_in(code):
+            self._warned_of_settings.add(queue)
+            _LOG.warning("%s", warning)
 
     def _warn_of_needs(self) -> None:
         """Say it once if calls wait that fit no node, or none beside the task that has made them."""
@@ -576,7 +595,9 @@ class ClientLoop:
             from meshflow.core.shortfall import shortfall_among  # Few programs need it.
 
             queue, needs = unmet[0]
-            if lack := shortfall_among(needs, queue, self._members):
+            permanent = [replace(member, pools=()) for member in self._members if not member.is_guest]
+            able = self._members if queue == plain_queue(queue) else permanent
+            if lack := shortfall_among(needs, plain_queue(queue), able):
                 _LOG.warning("a call waits: it %s; start such a node: %s", lack.text, lack.fix)
         self._unmet.update(unmet)
         for queue, needs in {*self._caller.wanted} - self._unmet if job_needs.granted else ():
