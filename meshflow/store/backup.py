@@ -10,7 +10,6 @@ Invariant: a file appears under its name when it is complete and on the disk.
 import hashlib
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -35,7 +34,7 @@ def write_backup(path: Path, items: Iterable[Item]) -> int:
     """Write a backup that only this user can read. Returns its number of workflow runs.
 
     Raises:
-        BadBackup: it cannot be written, or would replace a file that is no backup of this store.
+        BadBackup: it cannot be written, or would replace a file that is no readable backup of this store.
         and all errors of `items`. An earlier backup with this name is then still there.
     """
     path = Path(os.path.realpath(path))
@@ -81,10 +80,13 @@ def _of_same_store(items: Iterable[Item], path: Path) -> Iterator[Item]:
     """The items, and then an error if the backup at `path` has runs, but no run or node in common with them. A wiped
     host or a mistyped URL must not cost the last good backup."""
     earlier, run_count = set[str](), 0
-    with suppress(BadBackup):  # There is none, or it is of no use.
-        for item in read_backup(path):
+    try:
+        for item in read_backup(path) if path.exists() and path.stat().st_size else ():
             earlier.update(_ids(item))
             run_count += is_workflow_run(item)
+    except BadBackup as problem:
+        reason = str(problem).rpartition("; ")[0] or problem
+        raise BadBackup(f"{reason}, so it is not replaced; remove it, or choose another name") from problem
     is_related = not run_count
     for item in items:
         is_related = is_related or not earlier.isdisjoint(_ids(item))

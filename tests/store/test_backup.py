@@ -175,6 +175,17 @@ def test_a_backup_replaces_only_one_of_the_same_store(backup):
     assert write_backup(backup, [RegisterNode("n", "", 4.0)]) == 0  # All its runs were removed.
 
 
+def test_a_backup_replaces_none_that_it_cannot_read(backup):
+    whole = backup.read_bytes()
+    for earlier, reason in ((whole[:-1], "checksum is wrong"), (whole.replace(b"1\n", b"2\n", 1), "later MeshFlow")):
+        backup.write_bytes(earlier)
+        with pytest.raises(BadBackup, match=f"{reason}, so it is not replaced"):
+            write_backup(backup, [])
+        assert backup.read_bytes() == earlier
+    backup.write_bytes(b"")
+    assert write_backup(backup, []) == 0
+
+
 def test_a_pipe_is_not_called_damaged(backup):
     reader, writer = os.pipe()
     with open(reader, "rb"), open(writer, "wb"), pytest.raises(BadBackup, match="is a pipe"):
