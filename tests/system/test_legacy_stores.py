@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.machines.pools import read_pools
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from tests.system.conftest import MakeMesh
@@ -72,7 +73,8 @@ def test_store_from_before_msgspec_is_fully_readable(make_mesh: MakeMesh) -> Non
 )
 def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: int, commit: str) -> None:
     """Each has two runs of a map over a map, one of which lacked the file `lamp`, and a schedule. From format 5, it is
-    a watch, and the tasks have `memory`, `skip_failed`, `always` and `after`."""
+    a watch, and the tasks have `memory`, `skip_failed`, `always` and `after`. From format 6, there is a pool of a host
+    that is gone."""
     mesh = mesh_with(make_mesh, commit)
     client = mesh.client()
     failed, completed = (client.run(record.run) for record in client.runs())
@@ -81,6 +83,8 @@ def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: 
     assert bool(next(each.label for each in failed.view().tasks if each.name == "less[2]")) == (format >= 4)
     (plan,) = client.schedules.all()
     assert (plan.schedule.watch is not None, client.load(failed.id).keep_going) == (format >= 5,) * 2
+    pools = [(each.name, each.template.time_s, each.template.words, len(each.jobs)) for each in read_pools(client.mesh)]
+    assert pools == [("night", 8 * 3600, ("-p", "short"), 1)] * (format >= 6)
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
