@@ -41,6 +41,8 @@ _MAX_REASON_CHARS = 40
 
 _PENDING = (Phase.UNCONFIRMED, Phase.PENDING)
 _WITHOUT_WORK = (Phase.JOINED, Phase.UNUSED)
+_QUEUED = ("PENDING", "PEND", "Q")
+"""The states of a job that waits, in Slurm, LSF and PBS."""
 
 Demand = Mapping[tuple[str, str], float]
 """The number of waiting tasks and calls, by queue and needs."""
@@ -155,6 +157,8 @@ class Scaler:
         """A command may have been cut short, and its request may still wait at the scheduler."""
         self._listed_by = {job.number: now + self._grace_s for job in pool.jobs if job.phase is Phase.UNCONFIRMED}
         """The time until which each of the latest jobs may be missing in a list."""
+        self._young_until: dict[int, float] = {}
+        """For each node that has just joined, the time before which it does not end by itself."""
         self._listed_at = -math.inf
         self._list_at = now
         self._submit_at = now
@@ -207,11 +211,16 @@ class Scaler:
         jobs = {job.number: job for job in self.pool.jobs}
         for number, row in (listing or {}).items():
             job = jobs.get(number, PoolJob(number))
-            phase = Phase.PENDING if job.phase is Phase.UNCONFIRMED else job.phase
+            is_requeued = row.state in _QUEUED and job.phase is not Phase.CANCELLED and number not in own
+            phase = Phase.PENDING if job.phase is Phase.UNCONFIRMED or is_requeued else job.phase
             jobs[number] = replace(job, phase=phase, id=row.id, state=row.state, reason=row.reason)
             self._listed_by.pop(number, None)
         for number, (member, status) in own.items():
             job = replace(jobs.get(number, PoolJob(number)), address=member.address)
+            if job.phase in _PENDING:
+                self._young_until[number] = now + min(self.pool.template.idle_s / 2, member.lifetime_s / 4)
+            if now >= self._young_until.get(number, now):
+                self._young_until.pop(number, None)
             jobs[number] = self._with_node(job, member, status, now)
         self._ready_count = sum(jobs[at].phase in _WITHOUT_WORK for at, node in own.items() if not node[0].is_draining)
         next_number = max([self.pool.next_number, *(number + 1 for number in jobs)])
@@ -243,10 +252,10 @@ class Scaler:
 
     def _ended(self, job: PoolJob) -> None:
         self._listed_by.pop(job.number, None)
-        pool = self.pool
+        pool, has_crashed = self.pool, self._young_until.pop(job.number, None) is not None and job.phase is Phase.JOINED
         failures = pool.failures
         if job.number >= pool.first_number and not self._was_away:
-            if job.phase in (Phase.PENDING, Phase.UNUSED):
+            if job.phase in (Phase.PENDING, Phase.UNUSED) or has_crashed:
                 failures = (*failures, Failure(job, self._output_of(pool.job_name(job))))[-MAX_FAILURES:]
             elif job.phase is Phase.JOINED and not is_paused(pool):
                 failures = ()

@@ -12,6 +12,7 @@ from meshflow.protocol.resources import (
     DURATION,
     GPUS,
     MEMORY,
+    Amounts,
     amount_text,
     amounts_of,
     lacking,
@@ -26,7 +27,7 @@ class Shortfall(NamedTuple):
     text: str
     """It follows the subject: `needs 2 gpus, but ...`."""
     fix: str
-    """The command for a node that would have it."""
+    """How to get a node that would have it."""
 
 
 def shortfall(
@@ -35,8 +36,8 @@ def shortfall(
     """`nodes` are the names and resources of those that serve the queue. None: one of them fits, or the jobs of one of
     the `pools` do."""
     amounts = amounts_of(needs)
-    jobs = {f"in a job of pool {pool.name!r}": pool.resources for pool in pools if queue in pool.queues}
-    nodes = [*jobs.items(), *nodes]
+    jobs = {f"in a job of pool {pool.name!r}": pool for pool in pools if queue in pool.queues}
+    nodes = [*((name, pool.resources) for name, pool in jobs.items()), *nodes]
     missing = [(lacking(amounts, amounts_of(has)), name, amounts_of(has)) for name, has in nodes if has]
     if not all(names for names, _, _ in missing):
         return None
@@ -53,7 +54,9 @@ def shortfall(
     offered = {name: None for _, _, each in missing for name in each if name not in BUILT_IN}
     for name in [name for name in names if name not in BUILT_IN and name not in offered]:
         text += f"; no node offers {name!r}{_similar(name, list(offered))}"
-    return Shortfall(text, _pool_command(needs, queue) if nearest in jobs else fix)
+    return Shortfall(
+        text, _pool_advice(jobs[nearest], {name: amounts[name] for name in names}) if nearest in jobs else fix
+    )
 
 
 def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortfall | None:
@@ -85,19 +88,20 @@ def _similar(name: str, offered: list[str]) -> str:
 
 
 def _node_command(needs: str, queue: str) -> str:
-    return shlex.join(["meshflow", "node", *_node_options(needs, queue)])
-
-
-def _pool_command(needs: str, queue: str) -> str:
-    hours = 1 + int(1.25 * amounts_of(needs).get(DURATION, 0) / 3600)
     return shlex.join(
-        ["meshflow", "up", "--slurm", "1", "--name", "larger", "--time", f"{hours}h", *_node_options(needs, queue)]
+        ["meshflow", "node", *([] if queue == "task" else ["--queues", queue]), *_node_options(amounts_of(needs))]
     )
 
 
-def _node_options(needs: str, queue: str) -> list[str]:
-    words = [] if queue == "task" else ["--queues", queue]
-    for name, count in amounts_of(needs).items():
+def _pool_advice(pool: PoolOffer, lacks: Amounts) -> str:
+    """Only the user's own command has the partition, the account and the setup."""
+    time = ["--time", f"{1 + int(1.25 * lacks[DURATION] / 3600)}h"] if DURATION in lacks else []
+    return f"repeat the meshflow up of pool {pool.name!r} with {shlex.join([*time, *_node_options(lacks)])}"
+
+
+def _node_options(amounts: Amounts) -> list[str]:
+    words = []
+    for name, count in amounts.items():
         if name == MEMORY:
             words += ["--memory", size_text(count).replace(" ", "")]
         elif name in (CPUS, GPUS):

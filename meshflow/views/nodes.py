@@ -102,7 +102,7 @@ def find_problems(
     reason why the store does not answer."""
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
     return [
-        *_unserved_queues(living, waiting_by_queue(reports, open_jobs)),
+        *_unserved_queues(living, waiting_by_queue(reports, open_jobs), waiting_by_queue((), open_jobs)),
         *(_several_stores(living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
@@ -146,7 +146,7 @@ def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecor
     return {queue: count for queue, count in sorted(waiting.items()) if count}
 
 
-def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[Problem]:
+def _unserved_queues(living: Sequence[Member], waiting: dict[str, int], runs: dict[str, int]) -> list[Problem]:
     from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Every client imports this module.
 
     able = [member for member in living if not member.is_draining]
@@ -155,11 +155,12 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[
     return [
         Problem(
             "no_node_for_queue",
-            f"{count} {'job waits' if count == 1 else 'jobs wait'} on queue {queue!r}, which no node serves",
+            f"{count} {kind}{' waits' if count == 1 else 's wait'} on queue {queue!r}, which no node serves",
             node_command(plain_queue(queue)),
         )
         for queue, count in waiting.items()
         if queue not in served
+        for kind in ["run" if runs.get(queue) == count else "task"]
     ]
 
 

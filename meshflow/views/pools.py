@@ -86,7 +86,8 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
             text = f"job {stuck[0].name} of {subject} cannot start as it is: {stuck[0].reason}"
             found.append(Problem("pool_job_stuck", text, "repeat its meshflow up with another time, size or partition"))
         if report.node and pool.problem:
-            found.append(Problem("batch_error", f"{subject} tries again later: {pool.problem}"))
+            fix = f"if this lasts, make that command work on {pool.host}"
+            found.append(Problem("batch_error", f"{subject} tries again later: {pool.problem}", fix))
     return found
 
 
@@ -94,6 +95,8 @@ def _failure_text(pool: Pool, failure: Failure) -> str:
     name = pool.job_name(failure.job)
     if failure.job.phase is Phase.UNUSED:
         return f"the node of {name} took none of the tasks that waited for it"
+    if failure.job.phase is Phase.JOINED:
+        return f"the node of {name} ended soon after it had joined"
     hint = "" if failure.output else f", and wrote no output; compute nodes must share the folder {pool.folder}"
     return f"{name} ended without joining the mesh{hint}"
 

@@ -46,7 +46,7 @@ def test_status_shows_nodes_runs_and_warnings(run: Run, mesh: FakeMesh) -> None:
     assert "alice  alive  workflow,dag  0/2" in result.stdout
     rows = [line.split() for line in result.stdout.splitlines() if line.startswith(("1" * 24, RUN))]
     assert [row[1:3] for row in rows] == [["bash", "queued"], ["simple", "completed"]]
-    assert "! 1 job waits on queue 'gpu', which no node serves      meshflow node --queues gpu" in result.stdout
+    assert "! 1 run waits on queue 'gpu', which no node serves      meshflow node --queues gpu" in result.stdout
 
 
 def test_in_a_narrow_terminal_ids_are_short(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -85,7 +85,7 @@ class Cluster:
             if self.error == "refuses":
                 scaler.list_failed("timeout", self.now)
             else:
-                rows = [Listed(f"id {name}", name, state, "Priority") for name, state in self.jobs.items()]
+                rows = [Listed(f"id {name}", name, state.upper(), "Priority") for name, state in self.jobs.items()]
                 scaler.listed([*rows, Listed("9", "p-other-1")], self.now)
         wanted = jobs_wanted([scaler.pool], {PLAIN: self.waiting})[scaler.pool.name]
         spare = scaler.observe(self._nodes(), wanted, self.now)
@@ -291,6 +291,29 @@ def test_nodes_that_take_none_of_the_waiting_tasks_pause_the_pool() -> None:
     assert "took none of the tasks" in problems(cluster)[0].text
 
 
+@pytest.mark.parametrize(("life_s", "count"), [(20, 3), (300, 6)])
+def test_nodes_that_join_and_die_at_once_pause_the_pool(life_s: int, count: int) -> None:
+    saved = replace(pool(max_jobs=1), measured=f"cpus=4 memory={GB}")
+    cluster = Cluster(saved, starts="idle")
+    for _ in range(6):
+        cluster.waiting = 4
+        for _ in range(100):
+            if not cluster.jobs:
+                cluster.turn()
+        cluster.waiting = 0
+        cluster.run(life_s).jobs.clear()
+    assert len(cluster.run(120).submits) == count
+    assert ["ended soon after it had joined" in each.text for each in problems(cluster)] == [True] * (count == 3)
+
+
+def test_a_requeued_job_is_pending_again_and_is_cancelled_if_nothing_waits() -> None:
+    cluster = after_trial(waiting=4).run(120)
+    cluster.jobs["p-abc-1"], cluster.starts = "pending", "pending"
+    (report,) = pool_reports([cluster.run(60).saved], [NodeReport(LOGIN, status())])
+    assert [(job.state, job.reason) for job in report.jobs] == [("pending", "Priority")]
+    assert (cluster.run(400).jobs, cluster.saved.failures) == ({}, ())
+
+
 @pytest.mark.parametrize("is_restarted", [True, False])
 def test_jobs_that_end_while_the_mesh_is_down_are_no_failures(is_restarted: bool) -> None:
     cluster = after_trial(waiting=100, starts="pending").run(200)
@@ -338,7 +361,7 @@ def test_a_duration_beyond_a_job_is_told_with_both_times() -> None:
     lack = shortfall_among(f"duration={8 * HOUR_S}", "task", [login])
     assert lack is not None
     assert lack.text == "needs 8 h of time, but the nearest node, in a job of pool 'p', has 7.9 h of time"
-    assert "--time 11h" in lack.fix
+    assert lack.fix == "repeat the meshflow up of pool 'p' with --time 11h"
     assert shortfall_among(f"memory={100 * GB}", "task", [login]) is None, "only the trial shows the memory"
 
 
@@ -346,7 +369,7 @@ def test_status_does_not_miss_a_node_for_the_queue_of_a_pool() -> None:
     login = replace(LOGIN, pools=(GPU,))
     reports = [NodeReport(login, status(login, waiting={"task": 1, permanent("task"): 2, permanent("dag"): 1}))]
     assert [(each.text[:6], each.fix) for each in find_problems(reports, [])] == [
-        ("2 jobs", "meshflow node --queues task")
+        ("2 task", "meshflow node --queues task")
     ]
 
 

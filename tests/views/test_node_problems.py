@@ -29,7 +29,7 @@ def test_unserved_queue_is_reported_with_fix_command(mesh: FakeMesh) -> None:
     mesh.alice.waiting = {"gpu": 3, "task": 1}
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "no_node_for_queue"
-    assert trouble.text == "3 jobs wait on queue 'gpu', which no node serves"
+    assert trouble.text == "3 tasks wait on queue 'gpu', which no node serves"
     assert trouble.fix == "meshflow node --queues gpu"
 
 

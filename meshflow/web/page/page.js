@@ -291,7 +291,7 @@ const places = {
       h("h2", {}, "Queues"),
       h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
         td("", [...queue.nodes, ...queue.pools.map(name => `pool ${name}`)].join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
-        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), h("span", { class: "soft" }, ` ${counted(run.count, "job")}, for ${lasted(run.since)}`))),
+        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), h("span", { class: "soft" }, ` ${run.count} waiting, for ${lasted(run.since)}`))),
           queue.calls.map(each => h("div", {}, `calls of ${each.function}`, h("span", { class: "soft" }, ` ${callsOf(each)}`)))))))),
     ];
   },
