@@ -8,11 +8,14 @@ import logging
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
 from typing import Any
 
 _LINE = "%(asctime)s %(levelname)-7s %(message)s"
+
+MAX_LOG_BYTES = 10 << 20
 
 _COLORS = re.compile(
     r"%\((?:\w*log_color|reset|bold|thin|(?:[fb]g_)?(?:black|red|green|yellow|blue|purple|cyan|white))\)s"
@@ -37,6 +40,25 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(line, ensure_ascii=False)
 
 
+class _RotatingStream(logging.StreamHandler):  # type: ignore[type-arg]
+    """Writes to stderr, which appends to the file at `path`. Other processes have it open too, so a full file is copied
+    to `path.1` and emptied."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__()
+        self._path = path
+
+    def emit(self, record: logging.LogRecord) -> None:
+        with suppress(OSError):
+            if os.fstat(self.stream.fileno()).st_size > MAX_LOG_BYTES:
+                import shutil  # Tasks import this module, and do not need it.
+
+                with suppress(OSError):  # The disk may be full.
+                    shutil.copy(self._path, f"{self._path}.1")
+                os.ftruncate(self.stream.fileno(), 0)
+        super().emit(record)
+
+
 def install(settings: Mapping[str, Any], level: int = logging.INFO, form: str = "text") -> None:
     """Configure log messages by the section `logging` of the configuration (`dictConfig` form). If it is empty,
     messages from `level` on are written to stderr, as lines of text or JSON (`form`: `text` or `json`).
@@ -44,6 +66,7 @@ def install(settings: Mapping[str, Any], level: int = logging.INFO, form: str = 
     Raises:
         ValueError: the section is not in that form.
     """
+    path = os.environ.pop("_MESHFLOW_LOG", "")  # `up` names the file of stderr.
     if settings:
         from logging.config import dictConfig  # most nodes have no such section, and need not import this
 
@@ -54,7 +77,8 @@ def install(settings: Mapping[str, Any], level: int = logging.INFO, form: str = 
         finally:
             os.umask(before)
         return
-    logging.basicConfig(level=level, format=_LINE, datefmt="%H:%M:%S")
+    stream = _RotatingStream(path) if path else logging.StreamHandler()
+    logging.basicConfig(level=level, format=_LINE, datefmt="%H:%M:%S", handlers=[stream])
     if form == "json":
         for handler in logging.getLogger().handlers:
             handler.setFormatter(JsonFormatter())

@@ -18,6 +18,7 @@ from tests.patience import IS_LONG, IS_STRESS
 REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
     "MESHFLOW_STRESS": "MESHFLOW_STRESS=1 make test, as CI does",
+    "another Python": "put a second minor version into PATH, such as python3.14",
     "bash": "apt install bash",
     "bcftools": "apt install bcftools",
     "busybox": "apt install busybox-static",

@@ -79,6 +79,16 @@ COMMANDS = {
 class Commands(click.Group):
     """The group of all commands, imported one by one."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the options before the command."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as problem:
+            from meshflow.cli.base import explain_mesh_option
+
+            explain_mesh_option(problem)
+            raise
+
     def list_commands(self, ctx: click.Context) -> list[str]:
         """The names that help shows."""
         return [name for name, entry in COMMANDS.items() if entry.section]

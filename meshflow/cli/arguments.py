@@ -1,5 +1,6 @@
 """The common arguments of all commands that submit: a workflow and its arguments."""
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
@@ -46,6 +47,14 @@ def duration(_: click.Context, __: click.Parameter, text: str | None) -> float |
     if text is not None and not seconds_of(text):
         raise click.BadParameter(f"it is {text!r}, expected {EXPECTED}")
     return None if text is None else seconds_of(text)
+
+
+def job_time(ctx: click.Context, option: click.Parameter, text: str | None) -> float | None:
+    """The same for the time of a batch job, which may have one of Slurm's forms. `8:00` is refused, because Slurm takes
+    it for minutes, and people for hours."""
+    found = re.fullmatch(r"(\d+)-(\d+)(?::(\d+)(?::(\d+))?)?|(\d+):(\d+):(\d+)", text or "")
+    parts = zip(found.groups(), "dhmshms", strict=True) if found else ()
+    return duration(ctx, option, "".join(count + unit for count, unit in parts if count) or text)
 
 
 def _memory(_: click.Context, __: click.Parameter, text: str | None) -> int | None:

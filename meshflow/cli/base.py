@@ -38,6 +38,7 @@ class Command(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as problem:
+            explain_mesh_option(problem)
             if not any(parameter.name == "pairs" for parameter in self.params):
                 raise
             name = problem.option_name.lstrip("-")
@@ -64,6 +65,17 @@ class Command(click.Command):
             from meshflow.client.exit_codes import ExitCode
 
             ctx.exit(ExitCode.INTERRUPTED)
+
+
+def explain_mesh_option(problem: click.NoSuchOption) -> None:
+    """Only the commands that start or stop nodes have `--mesh`.
+
+    Raises:
+        click.UsageError: it was given to another one.
+    """
+    if problem.option_name == "--mesh":
+        text = "no option '--mesh' here; choose a mesh with MESHFLOW_MESH__NAME=NAME, or with the setting mesh.name"
+        raise click.UsageError(text, problem.ctx) from None
 
 
 def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from meshflow.cli.arguments import duration
+from meshflow.cli.arguments import job_time
 from meshflow.cli.base import Command, echo, hint
 from meshflow.cli.output import seconds
 from meshflow.errors import MeshflowError, UsageError
@@ -67,12 +67,12 @@ def pool_options(function: F) -> F:
     """`--slurm N`, `--batch N`, `--time` and `--setup` for a `PoolCommand`. `pool_request` returns their values."""
 
     def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
-        ctx.meta[_KEY][option.name] = duration(ctx, option, value) if option.name == "time" else value
+        ctx.meta[_KEY][option.name] = job_time(ctx, option, value) if option.name == "time" else value
 
     count = click.IntRange(1, _MAX_JOBS)
     for name, metavar, kind, text in (
         ("--setup", "COMMAND", str, "What each job runs before its node: 'module load cuda'."),
-        ("--time", "TIME", str, "The time of each job: 8h."),
+        ("--time", "TIME", str, "The time of each job: 8h, or 8:00:00."),
         ("--batch", "N", count, "The same with the commands in the settings 'batch'."),
         ("--slurm", "N", count, "Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch."),
     ):
@@ -210,15 +210,17 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
     from meshflow.machines.local_node import ensure_local_node
     from meshflow.machines.node_process import kills_at_logout
     from meshflow.network.folder import find_key, runtime_folder, state_path
+    from meshflow.network.remote_host import up_addresses
     from meshflow.session.connection.connect import open_mesh
     from meshflow.session.connection.mesh import NoMesh
 
     own = config.settings.mesh
     runtime = runtime_folder(own.name, os.environ)
     if not runtime.peers() and not own.join:
+        started = up_addresses(state_path(own.name, os.environ))
         with suppress(NoMesh), closing(open_mesh(config.settings)) as mesh:
             for report in mesh.nodes():
-                if report.status is not None and report.member.pools:
+                if report.status is not None and (report.member.pools or report.member.address in started):
                     key = find_key(runtime, state_path(own.name, os.environ), own.key_file)
                     return report.member.host, os.path.realpath(key.path)
     local = ensure_local_node(config, ["--queues", "workflow,dag", *local_words])

@@ -17,6 +17,8 @@ MAX_SKEW_S = 5.0
 MIN_FREE_BYTES = 1 << 30
 
 _LISTED_COUNT = 5
+_NO_ROUTE = "network is unreachable"
+"""Firewalls, and hosts that are down, cause "no route to host" instead."""
 _INSTALLERS = ("pip", "setuptools", "wheel", "uv", "meshflow-mesh")
 """Their versions do not matter to tasks, or are compared by themselves."""
 
@@ -156,8 +158,15 @@ def _names(sites: Iterable[Site]) -> str:
 
 
 def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
+    real = {site.id for site in sites if site.facts is None or site.facts.has_address}
+    unrouted = {
+        (s.id, each.target) for s in sites for each in s.failures if each.detail == _NO_ROUTE and each.target in real
+    }
+    unrouted |= {(target, source) for source, target in unrouted}
+    yield from _missing_routes(sites, unrouted)
     for target in sites:
         failed = [(each, site) for site in sites for each in site.failures if each.target == target.id]
+        failed = [(each, site) for each, site in failed if (site.id, target.id) not in unrouted]
         # If the node's own port fails too, the cause is most likely the same.
         blocked = [site.id for each, site in failed if each.port is Port.NODE]
         failed = [(each, site) for each, site in failed if each.port is Port.NODE or site.id not in blocked]
@@ -173,6 +182,19 @@ def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
             continue
         for pairs in _grouped(((each.port, each.cause), (each, site)) for each, site in failed).values():
             yield _failed_connection(target, pairs[0][0], _names(site for _, site in pairs))
+
+
+def _missing_routes(sites: Sequence[Site], pairs: set[tuple[str, str]]) -> Iterator[Finding]:
+    """The site that is in most pairs is the one outside."""
+    while pairs:
+        outside = max(sites, key=lambda site: sum((site.id, other.id) in pairs for other in sites))
+        others = [site for site in sites if (outside.id, site.id) in pairs]
+        yield Finding(
+            "no_route",
+            f"{outside.name} has no route to {_names(others)}, or none back",
+            "add one, or --bind to a network that they share; a client outside needs none: --connect ssh://HOST",
+        )
+        pairs = {pair for pair in pairs if outside.id not in pair}
 
 
 def _failed_connection(target: Site, failure: Failure, sources: str) -> Finding:

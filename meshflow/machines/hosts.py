@@ -7,6 +7,7 @@ Invariant: a host is noted in the state folder before anything is written there,
 
 import os
 import shlex
+import socket
 import sys
 import threading
 import time
@@ -36,10 +37,12 @@ from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 from meshflow.store.open import is_mongo
 from meshflow.version import BUILD, __version__
+from meshflow.views.replicas import missing_majority
 
 T = TypeVar("T")
 
@@ -144,7 +147,20 @@ def start_hosts(
         toward = min(addresses, key=lambda each: (is_loopback(each), ":" in each), default="")
         local = ensure_local_node(config, request.local_words, toward)
         results = {**failed, **on_each(hosts, lambda name: hosts[name].start(local))}
-        return local, {name: results[name] for name in request.hosts}
+    if problem := _store_problem(config, local.member):
+        notify(f"warning: {problem}")
+    return local, {name: results[name] for name in request.hosts}
+
+
+def _store_problem(config: Config, member: Member) -> str:
+    """A node knows the other replicas when the server of its own one has started."""
+    has_replica = member.store.startswith(SET_PREFIX) and (state_path(member.mesh, os.environ) / "replica").exists()
+    give_up_at = time.monotonic() + _JOIN_S
+    while has_replica and time.monotonic() < give_up_at and (status := status_at(config, member.address)):
+        if status.replicas or status.replica_problem:
+            return missing_majority(status)
+        time.sleep(_POLL_S)
+    return ""
 
 
 def planned_commands(config: Config, request: Request) -> list[str]:
@@ -257,9 +273,8 @@ class _Host:
             )
         command = _node_command(python, self._mesh, request, self._name, local.member.address, bind, self._folder)
         variables, keys = _shared_settings(self._config, request.local_words), local.key_file.read_text("utf-8")
-        return self._session.call(
-            node_process.start, self._folder, self._mesh, command, variables, keys, [*request.words]
-        )
+        note = {"options": [*request.words], "origin": socket.gethostname()}
+        return self._session.call(node_process.start, self._folder, self._mesh, command, variables, keys, note)
 
     def _install(self) -> str:
         requirements = packages.requirements()

@@ -131,8 +131,9 @@ def _start(mesh: str, command: list[str], words: Sequence[str]) -> str:
     folder, variables, url = local_folder(mesh), {}, option_value(words, "--store")
     if hide_passwords(url) != url:  # Other users of this host see the arguments.
         command, variables = [word for word in command if word not in ("--store", url)], {"MESHFLOW_STORE__URL": url}
+    note = {"options": [*words], "origin": socket.gethostname()}
     try:
-        return node_process.start(folder, mesh, command, variables, "", [*words])
+        return node_process.start(folder, mesh, command, variables, "", note)
     except (RuntimeError, OSError) as problem:
         node_process.stop(folder)
         node_process.remove(folder, mesh)

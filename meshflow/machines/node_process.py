@@ -1,7 +1,7 @@
 """A node that outlives the command that starts it. All that belongs to it is in one folder below the state folder:
 
-    up/nodes/<name>/process.json   the process, and the options with which it was started
-    up/nodes/<name>/node.log
+    up/nodes/<name>/process.json   the process, and from where and with which options it was started
+    up/nodes/<name>/node.log       and node.log.1 (`logger.py`)
     up/nodes/<name>/mesh.key       on other hosts
     up/nodes/<name>/environment/   after `up --install`
 
@@ -95,9 +95,11 @@ def route_to(host: str, port: int) -> str:
         ) from None
 
 
-def start(folder: str, mesh: str, command: list[str], variables: dict[str, str], keys: str, options: list[str]) -> str:
+def start(
+    folder: str, mesh: str, command: list[str], variables: dict[str, str], keys: str, note: dict[str, Any]
+) -> str:
     """Start a node in a session of its own, unless it runs. `keys` is the text for its key file; empty: it needs none.
-    `options` are only noted. Returns its address when it listens.
+    `note` has its `options` and the host of its `origin`. Returns its address when it listens.
 
     Raises:
         RuntimeError: it has ended; the message has the end of its log.
@@ -112,8 +114,9 @@ def start(folder: str, mesh: str, command: list[str], variables: dict[str, str],
                 with open(Path(folder, "mesh.key"), "w", opener=_open_private) as file:
                     file.write(keys)
             with open(Path(folder, "node.log"), "a", opener=_open_private) as log:
-                pid = _detach(command, {**os.environ, **variables}, log.fileno())
-            process = {"pid": pid, "born": start_time(pid), "address": "", "options": options}
+                pid = _detach(command, {**os.environ, **variables, "_MESHFLOW_LOG": log.name}, log.fileno())
+            process = {**note, "pid": pid, "born": start_time(pid), "address": "", "host": socket.gethostname()}
+            process["temporary"] = os.path.abspath(os.environ.get("TMPDIR") or "/tmp")
             Path(folder, "process.json").write_text(json.dumps(process))
         process["address"] = _await_address(folder, mesh, process["pid"])
         Path(folder, "process.json").write_text(json.dumps(process))
@@ -183,12 +186,15 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
     """Remove the folder of a node that has ended, and what the last node of a host leaves. `is_last`: the mesh has no
     other node. Returns whether the folder was there."""
     was_there, state = os.path.isdir(folder), state_folder(mesh)
+    temporary = noted(folder).get("temporary")
     if was_there:
         shutil.rmtree(folder)
     if (was_there or is_last) and not nodes(mesh):
         for runtime in (each for each in runtime_folders(mesh) if not _has_other_hosts(each)):
             shutil.rmtree(runtime, ignore_errors=True)
             rest = [*runtime.parent.glob("*")]
+            if temporary and not any(nodes(each.name) for each in rest):  # All meshes share `volumes/file_cache.py`.
+                _remove_if_own(Path(temporary, f"meshflow-files-{os.getuid()}"))
             if all(each.name.startswith(".taken-") for each in rest):  # Killed nodes leave these (`node/share.py`).
                 for each in rest:
                     each.unlink()
@@ -210,6 +216,12 @@ def _has_other_hosts(runtime: Path) -> bool:
             if json.loads(path.read_text("utf-8"))["host"] != socket.gethostname():
                 return True
     return False
+
+
+def _remove_if_own(folder: Path) -> None:
+    with suppress(OSError):
+        if folder.lstat().st_uid == os.getuid():
+            shutil.rmtree(folder)
 
 
 def _remove_if_empty(folder: Path) -> None:

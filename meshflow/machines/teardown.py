@@ -1,6 +1,7 @@
 """`down`: drains the nodes that `up` has started, and removes all that it has written. Stores and replicas stay."""
 
 import os
+import shlex
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -15,16 +16,20 @@ from meshflow.machines.hosts import Notify, host_note, noted_hosts, on_each, sta
 from meshflow.machines.local_node import key_note, local_folder, other_local_hosts
 from meshflow.machines.ssh import folder_on, open_session
 from meshflow.network.folder import runtime_folder, shared_key_path, state_path
+from meshflow.network.remote_host import up_nodes
 from meshflow.network.ssh import SshError, check_host
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Status
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.views.replicas import missing_majority
 
 STOPPED, HAD_ENDED, NOT_STARTED = "stopped", "had ended", "has nothing from up"
 
 _SAVE_S = 300.0
 """The time for a node without tasks to save its values, and to hand over its runs and its replica."""
+_FAILING_STORE_S = 20.0
+"""The same if its store has an error, which may pass, as after a move or in an election."""
 _NO_STORE_S = 2.0
 """The same if it has no store, so that it would wait in vain."""
 _POLL_S = 0.5
@@ -61,6 +66,10 @@ class Teardown:
                 problem.hint = (
                     f"its node, key and log may remain; repeat this when it is back. If it is gone for good: rm {note}"
                 )
+            else:
+                pools = sorted(path.name for path in state_path(self._mesh, os.environ).glob("pools/*"))
+                known = (("pools", pools), ("hosts", noted_hosts(self._mesh)))
+                problem.hint = "; ".join(f"the {kind} of up are: {', '.join(names)}" for kind, names in known if names)
             raise
         note.unlink(missing_ok=True)
         return outcome
@@ -87,6 +96,14 @@ class Teardown:
             host_note(self._mesh, "any").parent.rmdir()
         node_process.remove(folder, self._mesh, is_last)
         return outcome
+
+    def advice(self) -> str:
+        """What to do about a node that this command does not stop."""
+        for node in up_nodes(state_path(self._mesh, os.environ)):
+            if node["host"] == socket.gethostname() != node["origin"]:
+                command = shlex.join(["meshflow", "down", node["word"]])
+                return f"up has started the node of this host from {node['origin']}; type there: {command}"
+        return "down stops only what up has started from this host; other nodes leave by: meshflow stop NODE"
 
     def _has_other_nodes(self, folder: str) -> bool:
         own = socket.gethostname(), node_process.noted(folder).get("pid")
@@ -122,11 +139,13 @@ class Teardown:
                 if not is_announced:
                     self._notify(f"{host}: waiting for running tasks ({len(latest.running)}); down --now ends them")
                 is_announced = True
-            elif time.monotonic() - busy_at > (_SAVE_S if _has_store(status) else _NO_STORE_S):
+            elif time.monotonic() - busy_at > _patience_s(status):
                 self._notify(f"warning: the node of {host} cannot hand over its work; what is not saved runs again")
                 return
 
 
-def _has_store(status: NodeStatus) -> bool:
+def _patience_s(status: NodeStatus) -> float:
     holders = [each for each in (status.member, *status.members) if each.has_store and each.status is Status.ALIVE]
-    return bool(holders) and not status.store_error
+    if not holders or missing_majority(status):
+        return _NO_STORE_S
+    return _FAILING_STORE_S if status.store_error else _SAVE_S

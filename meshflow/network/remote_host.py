@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 _LOGIN_S = 10.0
 _LOGIN_MARK = "meshflow-environment"
@@ -97,7 +99,25 @@ def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
     for path in _chosen("MESHFLOW_KEY_FILE") + [folder / "mesh.key" for folder in folders]:
         with suppress(OSError):
             keys += [word for word in path.read_text("utf-8", "replace").split() if word.startswith("meshkey")]
-    return [entry["address"] for entry in nodes(mesh)] or _pool_addresses(mesh), list(dict.fromkeys(keys))
+    addresses = [entry["address"] for entry in nodes(mesh)] or _pool_addresses(mesh) or up_addresses(state_folder(mesh))
+    return addresses, list(dict.fromkeys(keys))
+
+
+def up_nodes(state: Path) -> list[dict[str, Any]]:
+    """What `up` has noted of its nodes in a state folder (`machines/node_process.py`), those of this host first. `word`
+    names the host in the command, and is empty where that was typed."""
+    found = []
+    for path in sorted(state.glob("up/nodes/*/process.json")):
+        with suppress(OSError, ValueError, TypeError):
+            word = "" if path.parent.name.startswith("@") else unquote(path.parent.name)
+            found.append({"host": "", "origin": "", "address": "", **json.loads(path.read_text()), "word": word})
+    return sorted(found, key=lambda each: (each["host"] != socket.gethostname(), each["word"]))
+
+
+def up_addresses(state: Path) -> list[str]:
+    """Those of the nodes of `up` on other hosts with this state folder, where it was typed."""
+    others = [each for each in up_nodes(state) if each["host"] != socket.gethostname() and not each["word"]]
+    return [each["address"] for each in others if each["address"]]
 
 
 def _pool_addresses(mesh: str) -> list[str]:

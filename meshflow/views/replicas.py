@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from meshflow.core import replicas as rules
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.member import Status
 from meshflow.protocol.replicas import SET_PREFIX, Replica, ReplicaState
 from meshflow.protocol.structs import Struct, replace
 
@@ -40,6 +41,22 @@ def replication_of(statuses: Sequence[NodeStatus]) -> Replication | None:
     )
     present = [each for each in replicas if each.id in hosts]
     return Replication(replicas, *_verdict(replicas, present, unable), unable)
+
+
+def missing_majority(status: NodeStatus) -> str:
+    """Why no election can help the store, as far as this node knows; empty: one may."""
+    living = [each for each in (status.member, *status.members) if each.status <= Status.SUSPECT]
+    ids = {each.replica.replica for each in living if each.replica}
+    hosts = {each.address.removeprefix("tcp://").rpartition(":")[0] for each in living}  # These may be starting.
+    voters = [each for each in status.replicas if each.has_vote]
+    silent = [each for each in voters if each.state is ReplicaState.SILENT and each.id not in ids]
+    missing = [each.host or each.address for each in silent if each.address.rpartition(":")[0] not in hosts]
+    if not missing or 2 * len(missing) < len(voters):
+        return ""
+    return (
+        f"runs pause, because the store needs its replicas on {', '.join(missing)}, where no node is up; start nodes "
+        "there, or see: meshflow status"
+    )
 
 
 def _is_primary(status: NodeStatus) -> bool:

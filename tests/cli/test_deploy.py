@@ -39,6 +39,13 @@ def test_no_secret_is_printed(run: Run, kind: str, tmp_path: Path, monkeypatch: 
     assert (refused.exit_code, "hunter2" in refused.output) == (2, False)
 
 
+def test_a_missing_key_file_gets_a_warning(run: Run, tmp_path: Path) -> None:
+    words = "deploy", "systemd", "--key-file", str(tmp_path / "mesh.key")
+    assert "there is no key file" in run(*words).stderr
+    create_key_file(tmp_path / "mesh.key", (make_key(),))
+    assert "warning" not in run(*words).stderr
+
+
 @pytest.mark.parametrize(
     ("line", "words"),
     [

@@ -20,6 +20,8 @@ def up(tmp_path: Path, line: str) -> Result:
     [
         ("--slurm 2", "--time 8h"),
         ("--slurm 2 --time 8", "such as 30d, 12h"),
+        ("--slurm 2 --time 8:00", "such as 30d, 12h"),
+        ("--slurm 2 --time 0:00:00", "such as 30d, 12h"),
         ("--slurm 2 --time 1s", "--time must be from 10s"),
         ("--slurm 0 --time 8h", "range"),
         ("--time 8h -- -p short", "are for batch jobs"),
@@ -50,3 +52,11 @@ def test_a_dry_run_prints_the_script_and_asks_only_for_what_the_user_has_not(tmp
     assert result.stdout.endswith(f"--idle 60s --queues task --slots 32 --memory {120 << 30} --gpus 4\n")
     assert " --time=36:00:00 " in result.stderr
     assert result.stderr.endswith(" --cpus-per-task=32 --mem=123392M -G a100:4\n")
+
+
+@pytest.mark.parametrize(
+    ("typed", "passed"),
+    [("1:02:03", "1:02:03"), ("2-00:00:00", "48:00:00"), ("1-12", "36:00:00"), ("0-1:30", "1:30:00")],
+)
+def test_the_time_may_have_a_form_of_slurm(tmp_path: Path, typed: str, passed: str) -> None:
+    assert f" --time={passed} " in up(tmp_path, f"--slurm 2 --time {typed} --dry-run").stderr

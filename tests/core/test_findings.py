@@ -62,6 +62,13 @@ def test_host_that_cannot_be_reached_at_all_has_no_finding_for_its_replica() -> 
     assert codes(a, Site("b", "node b", member("b", status=Status.DEAD))) == ["dead_node"]
 
 
+def test_host_without_a_route_is_one_finding() -> None:
+    a, b, c = sites = node("a"), node("b"), node("c")
+    a.failures = c.failures = (Failure("b", Port.NODE, Cause.CLOSED, "no answer"),)
+    b.failures = tuple(Failure(each, Port.NODE, Cause.CLOSED, "network is unreachable") for each in "ac")
+    assert [each.text for each in judge(sites)] == ["node b has no route to node a and node c, or none back"]
+
+
 def test_loopback_is_wrong_only_for_those_who_cannot_use_it() -> None:
     a, b = node("a", member("a", address="tcp://127.0.0.1:1")), node("b")
     assert codes(a, b) == []

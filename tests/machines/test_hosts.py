@@ -10,7 +10,7 @@ import sys
 import threading
 import zipfile
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -18,11 +18,18 @@ import pytest
 from click.testing import CliRunner, Result
 
 from meshflow.cli.app import cli
+from meshflow.config.settings import Settings
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process, packages
+from meshflow.machines.job_script import write_addresses
 from meshflow.machines.local_node import key_note
+from meshflow.machines.pools import put_pool
 from meshflow.network import relay, remote_host
 from meshflow.network.folder import ADDRESSES_FILE, pool_addresses, pool_folder, runtime_folder, state_path
+from meshflow.protocol.pools import JobTemplate, Pace, Pool, PoolJob
+from meshflow.session.connection.connect import open_mesh
+from meshflow.store.sqlite import SqliteStore
+from meshflow.volumes import file_cache
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
 
@@ -33,6 +40,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", str(tmp_path / "run"))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
@@ -85,6 +93,10 @@ def test_a_text_that_is_no_host_is_refused_before_ssh_runs(host: str, monkeypatc
         ("status --connect ssh://me:secret@login", "without a path or a password"),
         ("up lab2 --connect ssh://login", "type it there"),
         ("down --connect 127.0.0.1:1", "type it there"),
+        ("status --connect me@login", "--connect ssh://me@login"),
+        ("nodes --mesh beam", "MESHFLOW_MESH__NAME"),
+        ("submit simple --mesh beam", "MESHFLOW_MESH__NAME"),
+        ("--mesh beam nodes", "MESHFLOW_MESH__NAME"),
         ("up --install", "name them"),
         ("up lab2 --memory 8", "--memory"),
         ("up lab2 --bind a:b:c", "is not the address of a node"),
@@ -216,6 +228,67 @@ def test_down_on_another_login_node_leaves_the_key_of_the_mesh(home: Path) -> No
         path.touch()
     result = meshflow("down")
     assert (result.exit_code, key.exists(), "other-login" in result.stderr) == (0, True, True), result.stderr
+
+
+def note_node(name: str, **facts: str) -> str:
+    """The folder of a node of `up` that has ended."""
+    node_process.create(folder := node_process.folder_of("default", name))
+    own = {"host": socket.gethostname(), "origin": socket.gethostname(), "address": "tcp://127.0.0.1:1"}
+    Path(folder, "process.json").write_text(json.dumps(own | facts))
+    return folder
+
+
+def test_a_node_of_up_is_started_again_and_stopped_from_where_up_was_typed() -> None:
+    assert "start a node: meshflow node" in meshflow("nodes").stderr
+    note_node("me%40lab2", origin="lab1")
+    assert meshflow("nodes").stderr.endswith(" again, on lab1: meshflow up me@lab2\n")
+    assert meshflow("down").stderr.endswith("from lab1; type there: meshflow down me@lab2\n")
+    note_node(f"@{socket.gethostname()}")
+    assert meshflow("nodes").stderr.endswith(" again: meshflow up\n")
+
+
+def test_another_login_node_finds_the_node_of_up_without_a_pool() -> None:
+    note_node("@login1", host="login1", origin="login1")
+    assert open_mesh(Settings()).addresses() == remote_host.find_mesh("default")[0] == ["tcp://127.0.0.1:1"]
+
+
+def test_down_names_what_it_knows_if_a_name_is_neither_pool_nor_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    node_process.create(str(pool_folder(state_path("default", os.environ), "gpu")))
+    assert "the pools of up are: gpu\n" in meshflow("down", "gup").stderr
+
+
+def test_down_leaves_the_node_while_jobs_cannot_be_cancelled() -> None:
+    folder, state = note_node(f"@{socket.gethostname()}"), state_path("default", os.environ)
+    template = JobTemplate(60, 60.0, commands=("", "echo 7 p-1", "false"))
+    place = socket.gethostname(), str(pool_folder(state, "p"))
+    pool = Pool("p", "p-", "default", *place, 1, template, Pace(30, 10, 60, 60, 4), (PoolJob(1),))
+    with closing(SqliteStore(state / "store.sqlite")) as store:
+        write_addresses(put_pool(store, pool), "127.0.0.1 tcp://127.0.0.1:1\n")
+    result = meshflow("down")
+    assert (result.exit_code, "down --now" in result.stderr, os.path.isdir(folder)) == (1, True, True), result.stderr
+
+
+@pytest.mark.parametrize("has_other_mesh", [False, True])
+def test_copies_of_volume_files_go_with_the_last_node_of_a_host(has_other_mesh: bool, home: Path) -> None:
+    (copies := file_cache.private_folder("files", home)).joinpath("0" * 64).touch()
+    runtime_folder("default", os.environ).ready()
+    if has_other_mesh:
+        runtime_folder("beam", os.environ).register("0" * 16, "a", "tcp://127.0.0.1:1", 1.0)
+    node_process.remove(note_node("lab2", temporary=str(home)), "default")
+    assert copies.exists() == has_other_mesh
+
+
+def test_the_log_of_a_node_is_bounded(home: Path) -> None:
+    program = (
+        "import logging, meshflow.logger as own; own.MAX_LOG_BYTES = 1000; own.install({})\n"
+        "for number in range(500): logging.info('line %s', number)"
+    )
+    with pytest.raises(RuntimeError, match="line 499"):
+        node_process.start(str(home), "default", [sys.executable, "-c", program], {}, "", {})
+    logs = [(home / name).read_text() for name in ("node.log.1", "node.log")]
+    numbers = [int(line.split()[-1]) for line in "".join(logs).splitlines()]
+    assert (max(map(len, logs)) < 1100, numbers) == (True, [*range(numbers[0], 500)])
 
 
 @pytest.mark.parametrize("host", [socket.gethostname(), "another-host"])

@@ -5,15 +5,20 @@ import os
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
+from configparser import ConfigParser
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from meshflow.machines.pools import put_pool
 from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import make_key
+from meshflow.protocol.pools import JobTemplate, Pace, Pool
 from meshflow.testing.chaos.hosts import free_port
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs, needs_program
@@ -142,6 +147,54 @@ def test_modules_that_travel_with_a_run_are_not_missed(mesh: RealMesh) -> None:
     done = mesh.cli("submit", "--wait", str(mesh.write("user.py", USER.format(folder=volume))))
     assert done.returncode == 0, done.stderr
     assert of_mesh(doctor(mesh)) == {}
+
+
+@STRESS
+def test_stores_that_differ_or_fail_and_a_node_that_has_died(mesh: RealMesh) -> None:
+    def await_finding(code: str) -> str:
+        return eventually(lambda: doctor(mesh)["found"].get(code), f"doctor finds {code}")
+
+    for name in "ab":
+        mesh.start(name, ("dag",), 1, "--store", str(mesh.work / f"{name}.sqlite"))
+    mesh.await_ready()
+    assert await_finding("several_stores").startswith("the nodes write to 2 stores")
+    mesh.kill("b")
+    assert "cannot reach node b" in await_finding("dead_node")
+    (mesh.work / "a.sqlite").unlink()
+    assert "a.sqlite has gone" in await_finding("store_error")
+
+
+@STRESS
+def test_pools_without_a_node_or_with_a_failing_batch_system(mesh: RealMesh) -> None:
+    """`test_slurm.py` has the other findings of pools."""
+    mesh.start("a")
+    mesh.await_ready()
+    template, pace = JobTemplate(60, 60.0, commands=("false", "false", "false")), Pace(30, 10, 60, 60, 4)
+    for name, host in (("away", "retired"), ("here", socket.gethostname())):
+        put_pool(mesh.client().mesh, Pool(name, f"{name}-", "default", host, str(mesh.work / name), 1, template, pace))
+    found = eventually(lambda: "batch_error" in (found := of_mesh(doctor(mesh))) and found, "the trial has failed")
+    assert found == {
+        "pool_without_node": "pool 'away' starts no jobs, because no node of mesh 'default' is up on retired",
+        "batch_error": "pool 'here' tries again later: false ended with exit code 1",
+    }
+
+
+@LONG
+def test_node_with_another_python(mesh: RealMesh, tmp_path: Path) -> None:
+    names = [f"python3.{minor}" for minor in range(11, 20) if minor != sys.version_info.minor]
+    working = (name for name in names if shutil.which(name) and subprocess.run([name, "-V"]).returncode == 0)
+    if (python := next(working, None)) is None:
+        pytest.skip(needs("another Python"))
+    (setup := ConfigParser()).read(PACKAGE / "setup.cfg")
+    subprocess.run([python, "-m", "venv", tmp_path / "venv"], check=True)
+    subprocess.run(
+        [tmp_path / "venv/bin/pip", "-q", "install", *setup["options"]["install_requires"].split()], check=True
+    )
+    mesh.command[0] = str(tmp_path / "venv/bin/python")
+    mesh.start("other")
+    mesh.await_ready()
+    mesh.command[0] = sys.executable
+    assert "node other" in doctor(mesh)["found"]["python_differs"]
 
 
 # --- several hosts ---
@@ -330,6 +383,16 @@ def test_port_of_replica(host: Host) -> None:
     assert f"node a cannot reach the replica of the store at {B}:27717" in doctor(a)["found"]["replica_port_closed"]
 
 
+@LONG
+def test_hosts_that_share_their_state_folder_lack_a_replica(host: Host, tmp_path: Path) -> None:
+    if shutil.which("mongod") is None:
+        pytest.skip(needs("mongod"))
+    start(a := host("a"), *(host(name, MESHFLOW_STATE_DIR=str(tmp_path / "shared")) for name in "bc"))
+    await_names(a, "a", "b", "c")
+    assert a.cli("store", "replicate", timeout=3 * PATIENCE_S).returncode == 0
+    assert "seems to use its state folder" in eventually(lambda: doctor(a)["found"].get("no_replica"), "the finding")
+
+
 def test_node_of_settings_that_does_not_answer_is_a_finding(mesh: RealMesh) -> None:
     address = f"127.0.0.1:{free_port()}"
     report = doctor(mesh, "--connect", address)
@@ -364,6 +427,8 @@ def test_named_hosts_are_checked_over_ssh(tmp_path: Path) -> None:
         assert list(found) == ["port_closed"]
         assert "cannot reach host lab3 at 10.213.79.3:" in found["port_closed"]
         assert [name.split()[0] for name in checked] == ["host", "node", "node"]
+        found, _ = doctor_on("lab1", "doctor laptop")
+        assert (list(found), found["no_route"].split()[:2]) == (["no_route"], ["host", "laptop"])
         found, checked = doctor_on("laptop", "--connect ssh://login doctor")
         assert (found, len(checked)) == ({}, 2)
         eventually(lambda: not hosts["lab3"].processes(), "nothing is left on the host")

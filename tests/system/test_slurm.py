@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.skips import STRESS
+from tests.skips import LONG, STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually
@@ -34,6 +34,22 @@ def total(squares):
 @workflow
 def survey():
     return total(square.map(list(range(200))))
+"""
+
+GATED = """\
+import os, pathlib, time
+from meshflow import task, workflow
+
+@task
+def hold():
+    folder = pathlib.Path(os.environ["MESHFLOW_TEST_FOLDER"])
+    (folder / f"attempt-{time.time_ns()}").touch()
+    while not (folder / "gate").exists():
+        time.sleep(0.05)
+
+@workflow
+def gated():
+    hold()
 """
 
 UNFIT = """\
@@ -151,6 +167,31 @@ def test_a_run_ends_right_while_jobs_expire_and_are_cancelled_and_their_node_is_
     assert not [*login.folder.glob("state/*/pools")]
 
 
+@LONG
+def test_a_task_runs_again_if_slurm_ends_its_job_at_the_time_limit_or_requeues_it(
+    slurm: Slurm, login: RealMesh
+) -> None:
+    succeed(login, "up", "--slurm", "1", "--time", "0:10:00", "--slots", "1")
+    run = succeed(login, "submit", str(login.write("gated.py", GATED))).split()[0]
+
+    def await_attempt(count: int) -> str:
+        eventually(lambda: len([*login.work.glob("attempt-*")]) == count, f"attempt {count}", 240)
+        return slurm.jobs("RUNNING")[0][0]
+
+    slurm.run("scontrol", "update", f"JobId={await_attempt(1)}", "EndTime=now+1")
+    id = await_attempt(2)
+    assert len(slurm.jobs("TIMEOUT")) == 1
+    slurm.run("scontrol", "requeuehold", id)
+    eventually(
+        lambda: [job["state"] for job in ask(login, "nodes")["pools"][0]["jobs"]] == ["pending"], "it is pending"
+    )
+    slurm.run("scontrol", "update", f"JobId={id}", "StartTime=now")
+    slurm.run("scontrol", "release", id)
+    assert await_attempt(3) == id
+    login.write("gate", "")
+    eventually(lambda: ask(login, "status", run)["state"] == "completed", "the run has completed")
+
+
 def most_at_once(slurm: Slurm) -> int:
     """The largest number of jobs that Slurm has had at one time."""
     times = [line.split() for line in slurm.run("squeue", "--noheader", "--states=all", "--format=%V %e").splitlines()]
@@ -178,6 +219,8 @@ def test_pools_show_why_their_jobs_fail_or_wait(slurm: Slurm, login: RealMesh) -
     eventually(lambda: "is paused after 3 failed jobs" in succeed(login, "status"), "the pool is paused")
     assert ": no such module" in succeed(login, "status")
     assert [each["code"] for each in ask(login, "status")["warnings"]] == ["pool_paused", "pool_job_stuck"]
+    found = {each["code"]: each["text"] for each in ask(login, "doctor")["findings"]["items"]}
+    assert ("PartitionDown" in found["pool_job_stuck"], "exit code 1" in found["pool_paused"]) == (True, True)
     assert len([call for call in slurm.calls("sbatch") if "-J batch-" in call]) == 3
 
     succeed(login, *broken, "true")

@@ -3,12 +3,15 @@
 import json
 import os
 import pty
+import secrets
 import select
+import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from configparser import ConfigParser
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -141,6 +144,9 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     for host in (lab1, lab2):
         os.kill(node_of(host), signal.SIGKILL)
         eventually(lambda host=host: not host.processes(), "its processes end")
+    assert lab1.run("meshflow status", 5).stderr.endswith("start the node of lab1 again: meshflow up\n")
+    assert "to fix: start the node of lab1 again: meshflow up\n" in lab1.run("meshflow doctor", 11).stdout
+    assert "from lab1; type there: meshflow down lab2\n" in lab2.run("meshflow down").stderr
     again = lab1.run("meshflow up lab2 lab3")
     assert states(again) == {"here": "started", "lab2": "started", "lab3": "running"}
     assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
@@ -175,6 +181,57 @@ def test_hosts_are_checked_before_anything_starts(hosts: Hosts, tmp_path: Path) 
     failing = lab1.run("meshflow up lab2 --gpus 99", 1)
     assert "lab2: the node has not started: --gpus is 99, but" in failing.stderr
     assert not hosts["lab2"].files()
+
+
+@needs_program("mongod")
+def test_the_password_of_a_mongodb_reaches_the_hosts_unseen(hosts: Hosts, tmp_path: Path) -> None:
+    lab1, lab2, *_ = hosts.values()
+    address, password = ADDRESSES["lab1"], secrets.token_hex(8)
+    (tmp_path / "user.py").write_text(
+        f"import pymongo; pymongo.MongoClient('{address}', timeoutMS={1000 * PATIENCE_S:.0f})"
+        f".lab.command('createUser', 'me', pwd='{password}', roles=['readWrite'])"
+    )
+    options = f"--bind_ip {address} --nounixsocket --logpath {tmp_path}/log --dbpath {tmp_path}"
+    with lab1.start("mongod", *options.split()):
+        try:
+            lab1.run(f"python {tmp_path}/user.py")
+            said = [
+                lab1.run(
+                    f"meshflow up --queues workflow,dag --bind {address} --store mongodb://me:{password}@{address}/lab"
+                )
+            ]
+            said += [lab1.run("meshflow up lab2"), lab1.run("meshflow submit job.py --follow")]
+            said += [lab2.run("meshflow nodes -o json"), lab2.run("meshflow doctor", None)]
+            assert "working on lab2" in said[2].stdout
+            assert [each["has_store"] for each in json.loads(said[3].stdout)["items"]] == [True, True]
+            logs = [path.read_text() for host in (lab1, lab2) for path in host.home.rglob("node.log")]
+            assert (len(logs), password in repr([logs, lab1.processes(), lab2.processes()])) == (2, False)
+            assert not [each for each in said if password in each.stdout + each.stderr]
+        finally:
+            lab1.run("meshflow down --now", None)
+            os.kill(next(pid for pid, line in lab1.processes().items() if line.startswith("mongod")), signal.SIGKILL)
+
+
+@LONG
+@needs_program("mongod")
+def test_a_replicated_store_that_lacks_a_host_is_explained(tmp_path: Path) -> None:
+    with running_hosts(tmp_path) as hosts:
+        lab1, lab2, *_ = hosts.values()
+        (lab2.home / ".bash_profile").write_text(f"export PATH={shlex.quote(os.environ['PATH'])}\n")
+        lab1.run("meshflow up lab2 lab3")
+        lab1.run("meshflow store replicate")
+        eventually(lambda: lab1.run("meshflow status -o json").stdout.count('"has_vote": true') == 2, "two replicas")
+        for host in hosts.values():
+            for pid in host.processes():
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        eventually(lambda: not any(host.processes() for host in hosts.values()), "all have ended")
+        assert "the store needs its replicas on lab" in lab1.run("meshflow up").stderr
+        assert "the store needs its replicas on lab" in lab1.run("meshflow runs", 1).stderr
+        assert "warning" not in lab1.run("meshflow up lab2 lab3").stderr
+        lab1.run("meshflow runs")
+        lab1.run("meshflow store embed")
+        assert lab1.run("meshflow down").stderr == ""
 
 
 def test_a_mesh_on_loopback_is_refused_with_the_address_to_use(hosts: Hosts) -> None:

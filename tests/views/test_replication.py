@@ -3,7 +3,8 @@
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import Replica, ReplicaOffer, ReplicaState
-from meshflow.views.replicas import replication_of
+from meshflow.protocol.structs import replace
+from meshflow.views.replicas import missing_majority, replication_of
 
 PRIMARY, CURRENT, BEHIND, SILENT = ReplicaState
 
@@ -32,6 +33,14 @@ def test_a_host_may_be_lost_only_with_three_voters_that_answer():
     ):
         found = replication_of([status(0, seen)])
         assert (found.may_lose_host, found.code, found.fix) == (False, "store_at_risk", fix)
+
+
+def test_no_election_helps_while_half_of_the_voters_are_on_hosts_without_a_node():
+    alone = status(0, replicas(CURRENT, SILENT, SILENT))
+    assert "needs its replicas on lab1, lab2, where no node is up" in missing_majority(alone)
+    assert "on lab1, where" in missing_majority(status(0, replicas(CURRENT, SILENT)))
+    assert missing_majority(replace(alone, members=(Member("starting", "tcp://10.0.0.1:4700"),))) == ""
+    assert missing_majority(status(0, replicas(CURRENT, SILENT, votes=1))) == ""
 
 
 def test_the_view_of_the_primary_counts():

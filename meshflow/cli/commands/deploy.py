@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import duration
+from meshflow.cli.arguments import job_time
 from meshflow.cli.base import SETTINGS, Command, hint, load_config
 from meshflow.cli.node_options import node_options, typed_options
 
@@ -77,6 +77,8 @@ def systemd(is_for_user: bool, **given: Any) -> None:
     launch = _launch_here(
         load_config(), given, **inherited | {"MESHFLOW_RUNTIME_DIR": runtime, "MESHFLOW_STATE_DIR": state}
     )
+    if (key_file := launch.value("--key-file")) and not os.path.exists(key_file):
+        hint(f"warning: there is no key file {key_file}; copy it there before the service starts")
     try:
         user = pwd.getpwuid(os.getuid()).pw_name
     except KeyError:
@@ -108,7 +110,7 @@ def kubernetes(image: str, replicas: int, secret: str, storage: str, **given: An
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Hosts.")
 @click.option(
-    "--time", "time_s", default="1h", show_default=True, metavar="TIME", callback=duration, help="Time limit."
+    "--time", "time_s", default="1h", show_default=True, metavar="TIME", callback=job_time, help="Time limit."
 )
 def slurm(command: tuple[str, ...], nodes: int, time_s: float, **given: Any) -> None:
     """Print a script for sbatch that runs a whole mesh in one job, until COMMAND ends or the time is over.

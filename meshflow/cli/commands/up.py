@@ -131,12 +131,15 @@ def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
     config = _load_config(mesh)
     teardown = Teardown(config, hint, at_once=at_once)
     pools = stop_pools(config, names, at_once=at_once)
+    if not names and not at_once and any(isinstance(each, MeshflowError) for each in pools.values()):
+        hint("the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now")
+        _report(pools.items())
     hosts = [name for name in names if name not in pools] if names else noted_hosts(config.settings.mesh.name)
     results = [*pools.items(), *teardown.stop_hosts(hosts).items()]
     if not names and (outcome := teardown.stop_local()) != NOT_STARTED:
         results.append(("here", outcome))
     if not results or any(outcome == NOT_STARTED for _, outcome in results):
-        hint("down stops only what up has started from this host; other nodes leave by: meshflow stop NODE")
+        hint(teardown.advice())
     _report(results)
 
 

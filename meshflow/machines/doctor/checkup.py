@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from meshflow.client.pools import pools_of
 from meshflow.config.settings import SSH_PREFIX, Settings
 from meshflow.core import findings
 from meshflow.core.findings import Finding, Site, Use
@@ -37,7 +38,7 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system.time_limit import results_within
 from meshflow.version import __version__
-from meshflow.views.nodes import NodeReport, find_problems
+from meshflow.views.nodes import NodeReport, Problem, find_problems, replication_in
 
 T = TypeVar("T")
 
@@ -107,7 +108,7 @@ class Checkup:
                 self._here.name, self._here.is_client = "this command", True
                 self._here.software = inspector.software()
                 self._visit_members(mesh)
-            uses = [] if mesh is None else self._recent_uses(mesh)
+            uses = [] if mesh is None else self._read_store(mesh)
             self._sites.append(self._here)
             self._inspect(uses)
             sites = self._staying_sites()
@@ -135,9 +136,12 @@ class Checkup:
             self._found.append(Finding("wrong_key", text, remedy))
             return None
         except NoMesh as problem:
-            if own.connect or mesh.addresses():
+            advice = "" if problem.hint == NoMesh.hint else problem.hint
+            if own.connect or mesh.addresses() or advice:
                 text = str(problem).partition("; check")[0]
-                self._found.append(Finding("no_mesh", text, "start or continue a node there, and open its port"))
+                self._found.append(
+                    Finding("no_mesh", text, advice or "start or continue a node there, and open its port")
+                )
             return None
         self._members = {member.id: member for member in mesh.living() if not member.is_keeper}
         if not own.connect:
@@ -188,24 +192,39 @@ class Checkup:
             site.unchecked = f"MeshFlow {status.version} cannot check its host; only its own port was tried"
         return None
 
-    def _recent_uses(self, mesh: Mesh) -> list[Use]:
-        def read(own: Mesh) -> list[Use] | None:
+    def _read_store(self, mesh: Mesh) -> list[Use]:
+        """Check the pools. Returns the uses of recent runs."""
+        reports = [NodeReport.of(each, self._statuses.get(each.id)) for each in self._members.values()]
+
+        def read(own: Mesh) -> tuple[list[Use], list[Problem]] | None:
             with closing(own), suppress(MeshflowError):
-                return recent_uses(own)
+                return recent_uses(own), pools_of(own, reports)[1]
             return None
 
         is_down = any(status.store_error for status in self._statuses.values())
-        uses = None if is_down else results_within(_STORE_S, {0: partial(read, mesh.clone())}).get(0)
-        if uses is None:
+        found = None if is_down else results_within(_STORE_S, {0: partial(read, mesh.clone())}).get(0)
+        if found is None:
             self._unchecked.append(("the volumes and packages of recent runs", "the store does not answer"))
-        return uses or []
+        uses, problems = found or ([], [])
+        for each in (each for each in problems if each.fix):
+            self._found.append(Finding(each.code, "; ".join((each.text, *each.output[-1:])), each.fix))
+        return uses
 
     def _store_findings(self) -> list[Finding]:
         reports = [NodeReport.of(status.member, status) for status in self._statuses.values()]
         problems = {each.code: each for each in reversed(find_problems(reports, ()))}
+        if "store_down" in problems:  # It says in plain words why the nodes have errors.
+            problems["store_error"] = problems["store_down"]
         remedy = "start a node on the host of the store, or its MongoDB, and let all nodes reach it"
         codes = [code for code in ("several_stores", "store_error") if code in problems]
-        return [Finding(code, problems[code].text, problems[code].fix or remedy) for code in codes]
+        found = [Finding(code, problems[code].text, problems[code].fix or remedy) for code in codes]
+        replication = replication_in(reports)
+        for host, reason in replication.unable if replication and not replication.may_lose_host else ():
+            cause, _, fix = reason.partition("; ")
+            found.append(
+                Finding("no_replica", f"host {host} keeps no replica: {cause}", fix or "see the log of its node")
+            )
+        return found
 
     def _staying_sites(self) -> list[Site]:
         """A node that has left in the meantime is no finding."""

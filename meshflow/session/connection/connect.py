@@ -2,14 +2,18 @@
 
 import os
 import random
+import re
+import shlex
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.config.settings import SSH_PREFIX, MeshSettings, Settings
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_node_id
-from meshflow.network.address import parse_address
+from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.folder import pool_addresses, runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
@@ -67,7 +71,28 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
             return Fetcher(dial, members, store).fetch(run, value)
 
-    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel)
+    def advice() -> str:
+        return _ssh_advice(requested) if requested else _up_advice(state_path(mesh.name, environ))
+
+    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel, advice=advice)
+
+
+def _ssh_advice(requested: str) -> str:
+    host = requested.removeprefix("tcp://").rpartition(":")[0]
+    if requested.startswith(SSH_PREFIX) or host.startswith(("127.", "[::1]")) or host == "localhost":
+        return ""
+    return f"start a node there; from outside of its network, go through ssh: --connect {SSH_PREFIX}{host}"
+
+
+def _up_advice(state: Path) -> str:
+    """A node that is started by hand would lack the options of the one that `up` has started."""
+    from meshflow.network.remote_host import up_nodes
+
+    for node in up_nodes(state):
+        place = "" if node["origin"] in ("", socket.gethostname()) else f", on {node['origin']}"
+        command = shlex.join(filter(None, ("meshflow", "up", node["word"])))
+        return f"start the node of {node['host'] or 'this host'} again{place}: {command}"
+    return ""
 
 
 def _own_sources(
@@ -76,12 +101,19 @@ def _own_sources(
     """The functions that return the current addresses and keys from the settings and files of this host."""
     runtime = runtime_folder(mesh.name, environ)
     ring = KeyRing(runtime, state_path(mesh.name, environ), mesh.key_file)
-    given = [str(parse_address(text)) for text in ([requested] if requested else mesh.join)]
+    try:
+        given = [str(parse_address(text)) for text in ([requested] if requested else mesh.join)]
+    except BadAddress as problem:
+        if re.fullmatch(r"[\w.@-]+", requested):
+            problem.hint = f"to go through ssh: --connect {SSH_PREFIX}{requested}"
+        raise
 
     def addresses() -> list[str]:
         if requested:
             return given
-        return [*(peer.address for peer in runtime.peers()), *given] or pool_addresses(state_path(mesh.name, environ))
+        return [*(peer.address for peer in runtime.peers()), *given] or _shared_addresses(
+            state_path(mesh.name, environ)
+        )
 
     def keys() -> tuple[MeshKey, ...]:
         with suppress(UsageError):  # The last keys are still the best guess.
@@ -89,6 +121,13 @@ def _own_sources(
         return ring.keys
 
     return addresses, keys
+
+
+def _shared_addresses(state: Path) -> list[str]:
+    """Those that other hosts have left in the state folder, as the login nodes of a cluster do."""
+    from meshflow.network.remote_host import up_addresses
+
+    return pool_addresses(state) or up_addresses(state)
 
 
 def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -> "Store | None":

@@ -24,9 +24,10 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
-from meshflow.store.base import through_election
+from meshflow.store.base import NO_PRIMARY, through_election
 from meshflow.store.remote import AskTooLarge, RemoteStore
 from meshflow.views.nodes import NodeReport
+from meshflow.views.replicas import missing_majority
 
 if TYPE_CHECKING:
     from meshflow.session.connection.loop import ClientLoop
@@ -53,6 +54,10 @@ class NoMesh(UsageError):
     """No node answered."""
 
     hint = "start a node: meshflow node      or do without: meshflow run WORKFLOW, in Python: with meshflow.local()"
+
+    def __init__(self, message: str = "", hint: str = "") -> None:
+        self.hint = hint or self.hint
+        super().__init__(message)
 
 
 class Link(Protocol):
@@ -91,7 +96,7 @@ nodes."""
 @former_names(another="clone", hire="start_loop", news="next_push")
 class Mesh:
     """The connection to the mesh through one of the nodes at `addresses()`. It is also a `Store`: the store of the
-    mesh. Only one thread may use it."""
+    mesh. Only one thread may use it. `advice()` is the hint for `NoMesh`; empty: the usual one."""
 
     def __init__(
         self,
@@ -103,6 +108,7 @@ class Mesh:
         now: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
         tunnel: "Tunnel | None" = None,
+        advice: Callable[[], str] = str,
     ) -> None:
         self.now = now
         """The clock of this client, in monotonic seconds."""
@@ -113,7 +119,7 @@ class Mesh:
         again."""
         self._dial = dial
         self._tunnel, self._owns_tunnel = tunnel, True
-        self._addresses = addresses
+        self._addresses, self._advice = addresses, advice
         self._start_loop = start_loop
         self._timeout_s = timeout_s
         self._store_deadline = 0.0
@@ -185,6 +191,7 @@ class Mesh:
             now=self.now,
             sleep=self.sleep,
             tunnel=self._tunnel,
+            advice=self._advice,
         )
         mesh._owns_tunnel = False
         mesh._members |= self._members
@@ -221,14 +228,15 @@ class Mesh:
             assert isinstance(listed, tuple)
             self._names |= {each.node: each.name for each in listed if isinstance(each, RegisterNode) and each.name}
 
-    def _request_status(self) -> bool:
-        """Learn the members and names that the current node knows. Returns whether it has answered."""
+    def _request_status(self) -> NodeStatus | None:
+        """Learn the members and names that the current node knows. None: it has not answered."""
         number, link = self._next_number(), self._current()
         link.send(AskStatus(number))
         status = self._answer(link, number)
-        if isinstance(status, NodeStatus):
-            self._update_members(status)
-        return isinstance(status, NodeStatus)
+        if not isinstance(status, NodeStatus):
+            return None
+        self._update_members(status)
+        return status
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """Perform `requests` in order in the store of the mesh, and return the answers.
@@ -240,10 +248,19 @@ class Mesh:
         self._current()
         self._store_deadline, self._has_node = self.now() + _STORE_S, False
         try:
-            return through_election(lambda: self._store.perform(requests), self.now, self.sleep)
+            return through_election(lambda: self._perform_once(requests), self.now, self.sleep)
         except StoreUnavailable as problem:
             if not self._has_node:
-                raise NoMesh(f"no node of the mesh answers any more: {problem}") from problem
+                raise NoMesh(f"no node of the mesh answers any more: {problem}", self._advice()) from problem
+            raise
+
+    def _perform_once(self, requests: Sequence[Request]) -> list[Answer]:
+        try:
+            return self._store.perform(requests)
+        except StoreUnavailable as problem:
+            status = self._request_status() if NO_PRIMARY in str(problem) and self._link is not None else None
+            if status is not None and (reason := missing_majority(status)):
+                raise StoreUnavailable(reason) from problem
             raise
 
     def hint(self, message: Message) -> None:
@@ -279,7 +296,7 @@ class Mesh:
         Raises:
             NoMesh: no node answers.
         """
-        if not self._request_status():
+        if self._request_status() is None:
             self.close()
             self._current()  # This updates the members from another node.
         answers = self.ask_each(self.living(), lambda _, number: AskStatus(number))
@@ -395,7 +412,7 @@ class Mesh:
                         self._update_members(status)
                         chosen = self._prefer_manager(address, waiting)
                         return chosen, links[chosen]
-            raise _connection_error(list(links), problems, self._timeout_s)
+            raise _connection_error(list(links), problems, self._timeout_s, self._advice())
         finally:
             for address, link in links.items():
                 if address != chosen:
@@ -486,15 +503,15 @@ class _StoreCall:
         self._mesh.close()
 
 
-def _connection_error(addresses: list[str], problems: dict[str, Exception], timeout_s: float) -> UsageError:
+def _connection_error(addresses: list[str], problems: dict[str, Exception], timeout_s: float, hint: str) -> UsageError:
     """The error if none of the nodes at these addresses has answered, with the reason."""
     for problem in problems.values():
         if isinstance(problem, WrongKey):
             return problem
     if not addresses:
-        return NoMesh("no mesh found: no node runs on this host")
+        return NoMesh("no mesh found: no node runs on this host", hint)
     reasons = [str(problem) for problem in problems.values()]
     reasons += [
         f"'{address}' did not answer within {timeout_s:g} s" for address in addresses if address not in problems
     ]
-    return NoMesh("no mesh found: " + "; ".join(reasons))
+    return NoMesh("no mesh found: " + "; ".join(reasons), hint)
