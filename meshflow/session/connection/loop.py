@@ -575,9 +575,7 @@ class ClientLoop:
                 queue,
                 unserved[queue],
                 served or "there is none",
-                ""
-                if queue == plain_queue(queue)
-                else "; guests get a call with at_most_once only if it has a duration",
+                _about_guests(queue),
             )
 
     def _warn_of_settings(self, queue: str, code: bytes) -> None:
@@ -598,7 +596,7 @@ class ClientLoop:
             permanent = [replace(member, pools=()) for member in self._members if not member.is_guest]
             able = self._members if queue == plain_queue(queue) else permanent
             if lack := shortfall_among(needs, plain_queue(queue), able):
-                _LOG.warning("a call waits: it %s; start such a node: %s", lack.text, lack.fix)
+                _LOG.warning("a call waits: it %s%s; start such a node: %s", lack.text, _about_guests(queue), lack.fix)
         self._unmet.update(unmet)
         for queue, needs in {*self._caller.wanted} - self._unmet if job_needs.granted else ():
             from meshflow.core.shortfall import kept_by_parent
@@ -606,6 +604,10 @@ class ClientLoop:
             if kept := kept_by_parent(needs, queue, job_needs.granted, self._members):
                 self._unmet.add((queue, needs))
                 _LOG.warning("a call needs %s, which this task keeps; lower the needs of one, or add a node", kept)
+
+
+def _about_guests(queue: str) -> str:
+    return "" if queue == plain_queue(queue) else "; guests get a call with at_most_once only if it has a duration"
 
 
 class Wakeup:
