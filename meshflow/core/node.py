@@ -461,7 +461,10 @@ class Node:
                 continue
             self._jobs_at = now
             match effect.event:
-                case MemberJoined() | MemberUpdated() | MemberSuspected():
+                case MemberJoined(member=member):
+                    self._runs.node_joined(member.id, now)
+                    is_changed = True
+                case MemberUpdated() | MemberSuspected():
                     is_changed = True
                 case MemberDied(member=member) | MemberLeft(member=member):
                     self._refresh_members()

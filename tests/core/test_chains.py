@@ -140,6 +140,28 @@ def test_node_death_counts_as_loss_only_for_first_task_of_chain() -> None:
     assert driven.queued() == [0]
 
 
+def test_whole_chain_goes_on_when_its_node_comes_back() -> None:
+    driven = in_a_row()
+    driven.owner.make_jobs([0], ANN, 0.0)
+    driven.owner.node_gone(ANN)
+    driven.owner.node_back(ANN, 0.0)
+    assert driven.report(done(0, 1, 2)) == []
+    assert driven.fold.is_done
+
+
+def test_chained_task_of_returning_node_is_stale_if_its_parent_ran_elsewhere() -> None:
+    driven = in_a_row(2)
+    driven.owner.make_jobs([0], ANN, 0.0)
+    driven.owner.node_gone(ANN)
+    driven.owner.make_jobs([0], BOB, 0.0)
+    driven.report(finished(attempt(0, 2)), by=BOB)
+    driven.owner.make_jobs(driven.owner.waiting_of([1]), BOB, 0.0)
+    driven.owner.node_gone(BOB)
+    assert driven.fold.attempts == [2, 1], "the attempt at b has the number of that which ANN has"
+    assert not driven.owner.node_back(ANN, 0.0)
+    assert not driven.owner.active
+
+
 def test_results_chained_to_stale_attempt_are_discarded() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)

@@ -254,6 +254,43 @@ def test_attempts_of_a_node_that_is_gone_are_queued_again() -> None:
     assert driven.hand_out(0, to=BOB) == [attempt(0, 2)]
 
 
+def test_attempt_goes_on_if_its_node_comes_back_first_and_this_is_no_loss() -> None:
+    driven = DrivenDag(dag("a"), max_losses=2)
+    driven.hand_out(0)
+    for _ in range(3):
+        driven.owner.node_gone(ANN)
+        driven.write()
+        assert driven.owner.node_back(ANN, 0.0)
+        assert driven.write().entries == [
+            Noted("node ann's is back, and its attempts go on"),
+            TaskStarted(0, 1, 1, ANN),
+        ]
+        assert driven.queued() == []
+    driven.report(finished(attempt(0)))
+    assert driven.write().entries[0] == recorded(0)
+
+
+def test_node_presumed_dead_is_neither_acknowledged_nor_cancelled_while_its_task_waits() -> None:
+    driven = DrivenDag(dag("a"))
+    driven.hand_out(0)
+    driven.owner.node_gone(ANN)
+    driven.write()
+    assert driven.report(finished(attempt(0))) + driven.owner.on_holding(ANN, [attempt(0)], 0.0) == []
+    assert driven.write() == ([], [], [])
+
+
+@pytest.mark.parametrize("is_other_lost", [False, True])
+def test_attempt_does_not_go_on_if_its_task_was_given_to_another_node(is_other_lost: bool) -> None:
+    driven = DrivenDag(dag("a"))
+    driven.hand_out(0)
+    driven.owner.node_gone(ANN)
+    driven.hand_out(0, to=BOB)
+    if is_other_lost:
+        driven.owner.node_gone(BOB)
+    assert not driven.owner.node_back(ANN, 0.0)
+    assert driven.report(finished(attempt(0))) == [Emit(ResultDiscarded(*attempt(0), ANN))]
+
+
 def test_attempt_unknown_to_its_node_is_requeued() -> None:
     driven = DrivenDag(dag("a b"), lost_s=2.0)
     driven.hand_out(0, 1, now=0.0)

@@ -184,6 +184,24 @@ def test_late_result_of_worker_presumed_dead_is_ignored(mesh: RealMesh) -> None:
 
 
 @STRESS
+def test_task_of_only_worker_goes_on_after_it_was_presumed_dead(mesh: RealMesh) -> None:
+    """As in a batch job that is suspended for others."""
+    mesh.expect_silence()
+    mesh.start("driver", ("workflow", "dag"), 1)
+    mesh.start("worker", ("task",), 1)
+    mesh.await_ready()
+    mesh.await_nodes(2)
+    run = counted(mesh)
+    mesh.signal("worker", signal.SIGSTOP)
+    eventually(lambda: any(each.word == "lost" for each in events(run)), "the attempt is lost")
+    open_gate(mesh)
+    mesh.signal("worker", signal.SIGCONT)
+    assert finish(run) is State.COMPLETED, run.reason
+    assert_recorded_once(mesh, run)
+    assert [line.split()[0] for line in executions(mesh, run)] == NAMES
+
+
+@STRESS
 def test_owner_presumed_dead_does_not_disturb_run_when_it_resumes(mesh: RealMesh) -> None:
     """The run is taken over while its owner is stopped; when that goes on, it stands down."""
     mesh.expect_silence()

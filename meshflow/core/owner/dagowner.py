@@ -15,6 +15,8 @@ Invariants:
 8. Tasks that free memory go before the other tasks of their priority (`order.py`).
 9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`, `old_nodes.py`).
 10. No guest gets an `at_most_once` task without a duration, because it might cut it.
+11. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
+    its reports when it is a member again.
 """
 
 import math
@@ -25,6 +27,7 @@ from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, permanent, streaming
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.lifetime import needs_after_cut
+from meshflow.core.owner.absent_nodes import AbsentNodes
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.inquiry import TakeoverInquiry
@@ -100,6 +103,7 @@ class DagOwner:
         self.fold = fold
         self.log = log
         self.active = ActiveAttempts(settings.lost_s)
+        self._absent = AbsentNodes(fold, self.active)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
         self._record = record
@@ -291,6 +295,8 @@ class DagOwner:
 
     def reports(self, sender: NodeId, message: Reports, now: float) -> list[Effect]:
         """Accept the new reports. After a missing one, accept none, so that they are sent again."""
+        if self._absent.is_awaited(sender):  # invariant 11
+            return []
         effects: list[Effect] = []
         for report in self._receipts.take(sender, message):
             match report:
@@ -414,6 +420,8 @@ class DagOwner:
         """A node lists its attempts of this run: adopt unknown ones, declare missing ones lost, and cancel outdated
         ones. Unless this is an answer to this owner, the node may not know the new owner yet, and may still report
         these attempts to the previous one."""
+        if self._absent.is_awaited(sender):  # invariant 11
+            return []
         if is_answer or listed:
             self._takeover.settle(sender)
         self.active.note_contact(sender, now)
@@ -457,7 +465,17 @@ class DagOwner:
         """A node is dead. Its attempts are lost."""
         self._takeover.settle(node)
         self._receipts.gone(node)
+        self._absent.gone(node)
         return [effect for task, _ in self.active.at(node) for effect in self._lose(task, "its node is gone")]
+
+    def node_back(self, node: NodeId, now: float) -> bool:
+        """A node is a member, perhaps again. Returns whether attempts that were lost with it go on."""
+        if resumed := self._absent.back(node, now):
+            self.log.add(Noted(f"node {self._names.get(node, node)} is back, and its attempts go on"))
+        for attempt in resumed:
+            self._dispatcher.remove(Waiting(self.run, attempt.task))
+            self._record_entry(TaskStarted(attempt.task, attempt.attempt, attempt.epoch, node))
+        return bool(resumed)
 
     def guest_left(self, guest: Member, now: float) -> list[Effect]:
         """A guest has left, and has cut its attempts. Their tasks get more time."""

@@ -145,6 +145,12 @@ class Owner:
         self._scan_at = now
         return effects
 
+    def node_joined(self, node: NodeId, now: float) -> None:
+        """A node is a member. It may be one that was declared dead."""
+        for run, dag in self._dags.items():
+            if dag.node_back(node, now):
+                self._agenda.touch(run)
+
     # --- what peers say ---
 
     def run_open(self, sender: NodeId, run: RunId) -> list[Effect]:

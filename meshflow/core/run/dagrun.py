@@ -291,6 +291,8 @@ class DagRun(TaskGraph):
                 states[task] = running
                 if attempts[task] < attempt:
                     attempts[task] = attempt
+                elif self.losses[task] and task not in self.started_on:  # Its node has come back with it.
+                    self.losses[task] -= 1
                 self.started_on[task] = where
 
     def _end(self, entry: TaskEnded) -> Step:

@@ -44,7 +44,7 @@ from meshflow.testing.chaos.history import (
 from meshflow.testing.chaos.pauses import FaultWindow, fault_windows, pauses
 from meshflow.testing.chaos.plans import Plan
 
-COMPLETED, FAILED = "completed", "failed"
+COMPLETED, FAILED, LOST = "completed", "failed", "lost"
 
 ONCE_LOST = "it may run at most once"
 """The reason of a run that failed because such a task was lost."""
@@ -237,7 +237,8 @@ def _check_tasks(run: _Run) -> Iterable[Verdict]:
     for task, count in last.items():
         if count > 1:
             yield Finding.DOUBLED, f"{task} has {count} recorded ends"
-    for (task, attempt), count in Counter((entry.task, entry.attempt) for entry in ends).items():
+    outcomes = [entry for entry in ends if entry.state != LOST]  # A lost attempt may go on.
+    for (task, attempt), count in Counter((entry.task, entry.attempt) for entry in outcomes).items():
         if count > 1 and last[task] < 2:
             yield Finding.DOUBLED, f"attempt {attempt} of {task} has {count} recorded ends"
     for entry in ends:
