@@ -3,7 +3,7 @@
 import math
 import re
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, islice, takewhile
@@ -30,6 +30,7 @@ from meshflow.client.documents import (
 )
 from meshflow.client.pools import pools_of
 from meshflow.client.run_search import all_runs
+from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
@@ -138,7 +139,9 @@ def _add_labels(context: QueryContext, running: Sequence[Document]) -> None:
 def queues(context: QueryContext, request: QueryRequest) -> Document:
     """The queues, each with its nodes and the runs that wait for it."""
     jobs, _ = _open_jobs(context, reports := context.client.nodes())
-    waiting, nodes = waiting_by_queue(reports, jobs), nodes_of(reports)
+    waiting, nodes = Counter[str](), nodes_of(reports)
+    for queue, count in waiting_by_queue(reports, jobs).items():
+        waiting[plain_queue(queue)] += count
     pools = [pool for node in nodes for pool in node.pools]
     served = [*(q for node in nodes for q in node.queues), *(q for pool in pools for q in pool.queues)]
     found: dict[str, list[Document]] = {name: [] for name in (*waiting, *served)}

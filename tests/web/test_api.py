@@ -9,6 +9,7 @@ from starlette.testclient import TestClient
 
 from meshflow.client.client import Client
 from meshflow.config.config import Config
+from meshflow.core.dispatch.dispatch import permanent
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import UpdateRun
@@ -71,6 +72,14 @@ def test_run_list_filters_by_time_and_paginates(page: TestClient) -> None:
 def test_queues_name_the_runs_that_wait_for_them(page: TestClient) -> None:
     [gpu] = [queue for queue in page.get("/api/v1/queues").json()["items"] if queue["id"] == "gpu"]
     assert (gpu["nodes"], [(run["id"], run["count"]) for run in gpu["runs"]]) == ([], [(OPEN.run, 1)])
+
+
+def test_tasks_that_no_guest_may_take_wait_on_their_own_queue() -> None:
+    mesh = FakeMesh()
+    mesh.alice.waiting = {"gpu": 1, permanent("gpu"): 2}
+    with Client(Config(), mesh=mesh.connect()) as client:
+        queues = TestClient(application(client), base_url=HERE).get("/api/v1/queues").json()["items"]
+    assert {each["id"]: each["waiting"] for each in queues if each["waiting"]} == {"gpu": 3}
 
 
 def test_run_exposes_slot_usage_and_paginated_tasks(page: TestClient) -> None:

@@ -268,6 +268,7 @@ def test_a_pool_is_shown_with_its_jobs_and_the_output_of_failed_ones(page: Page,
         page.goto("#/nodes")
         expect(page.locator("tr", has_text="p-abc-4")).to_contain_text(f"pending7{EVIL}")
         expect(page.locator(".needs pre")).to_have_text(f"p-abc-3: {EVIL}")
+        expect(page.locator(".needs li", has_text="; correct this, and repeat").locator("button")).to_have_count(0)
         expect(page.get_by_text("Paused: 1 of at most 2 jobs")).to_be_visible()
     finally:
         PoolCloser(store, None).stop("p", "default")
@@ -320,7 +321,7 @@ def test_new_run_does_not_shift_focused_list(page: Page, mesh: RealMesh, scanned
     press(page, "1 new")
     expect(page.locator("tbody tr").first).to_contain_text("no node serves queue 'gpu'")
     follow(page, "Nodes")
-    expect(page.get_by_role("row", name="gpu")).to_contain_text(re.compile("meshflow node --queues gpu.*scan 1 job"))
+    expect(page.get_by_role("row", name="gpu")).to_contain_text(re.compile("meshflow node --queues gpu.*scan 1 wait"))
     press(page, "Drain")
     expect(page.get_by_role("dialog")).to_contain_text("meshflow stop lab1")
     run.cancel()

@@ -128,7 +128,7 @@ function when(text) {
 const lasted = (start, end) => start ? took(((end ? new Date(end) : now()) - new Date(start)) / 1000) : "";
 const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
-const warningsOf = mesh => mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, " ", each.fix ? command(each.fix) : null, each.output ? h("pre", {}, each.output.join("\n")) : null))) : null;
+const warningsOf = mesh => mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, each.fix ? [each.fix.startsWith("meshflow ") ? " " : "; ", remedy(each.fix)] : null, each.output ? h("pre", {}, each.output.join("\n")) : null))) : null;
 const drawResource = ([name, { used, total }]) => name === "memory" ? ["Memory", `${used ? size(used) : 0} of ${size(total)} set aside`] : [name === "gpus" ? "GPUs" : name, `${used} of ${total} in use`];
 const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
@@ -169,6 +169,12 @@ const command = text => button(h("code", {}, text), async event => {
   await navigator.clipboard?.writeText(own.textContent).then(() => announce("Copied"), () => {});
 }, { class: "command", title: "Copy the command" });
 
+// Advice in words may end with a command.
+const remedy = fix => {
+  const [, words, typed] = fix.match(/^(|.*?: )(meshflow .*)$/s) ?? [, fix];
+  return [words, typed ? command(typed) : null];
+};
+
 // A printed line. Of the codes for terminals, the usual colours and bold are shown, and the others left out.
 function coloured(text) {
   let colour = null, isBold = false;
@@ -192,7 +198,7 @@ function why(reason) {
   return h("div", { class: "why" },
     reason.text, reason.since ? h("span", { class: "soft" }, " (", when(reason.since), ")") : null,
     reason.until ? h("span", { class: "soft" }, " until ", when(reason.until)) : null,
-    reason.fix ? h("div", {}, command(reason.fix)) : null, reason.because.map(why));
+    reason.fix ? h("div", {}, remedy(reason.fix)) : null, reason.because.map(why));
 }
 
 // The current address with other parameters, or with another path. Empty parameters are left out.
@@ -281,10 +287,10 @@ const places = {
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
         fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
-      mesh.pools.map(pool => [h("h2", {}, `Pool ${pool.id}`),
-        h("p", { class: "soft" }, `${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for ${pool.queues.join(", ")}, from ${pool.host}`),
+      mesh.pools.map(pool => [h("h2", {}, "Pool ", h("span", { class: "name" }, pool.id)),
+        h("p", { class: "soft" }, `${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
         pool.jobs.length ? h("div", { class: "sheet flat", "data-key": `pool/${pool.id}` }, table(["Job", "State", "Id", "Reason"], pool.jobs.map(job => h("tr", { "data-key": job.name },
-          td("", job.name), td("", job.state), td("mono", job.id), td("", job.reason))))) : null]),
+          td("", job.name), td("", job.state), td("", job.id), td("", job.reason))))) : null]),
       mesh.replication && [h("h2", {}, "Replicas of the store"), mesh.replication.may_lose_host ? h("p", { class: "soft" }, capital(mesh.replication.text)) : null,
         h("div", { class: "sheet flat", "data-key": "replicas" }, table(["Host", "State", "Vote", "Address"], mesh.replication.replicas.map(each => h("tr", { "data-key": each.address },
           td("", each.host), td(each.state === "silent" ? "problem" : "", each.state), td("", each.has_vote ? "yes" : "no"), td("mono", each.address)))))],
