@@ -69,6 +69,11 @@ def is_paused(pool: Pool) -> bool:
     return len(pool.failures) >= MAX_FAILURES
 
 
+def is_suspended(job: PoolJob) -> bool:
+    """Whether the batch system has stopped it for a while."""
+    return job.state in ("SUSPENDED", "SSUSP", "USUSP", "S") and job.phase is not Phase.CANCELLED
+
+
 def size_of(pool: Pool) -> Amounts:
     """What a new job has for tasks, as far as this is known."""
     own = amounts_of(pool.measured) or {CPUS: 1, **amounts_of(pool.template.resources)}
@@ -92,6 +97,8 @@ def _activity(pool: Pool) -> str:
     if pending:
         reason = next((job.reason for job in pending if job.reason), "")[:_MAX_REASON_CHARS]
         return "has submitted a job" + (f", which is pending ({reason})" if reason else "")
+    if len(pool.jobs) >= pool.max_jobs and any(map(is_suspended, pool.jobs)):
+        return "has a job that the batch system has suspended"
     return "has all the jobs that it may have" if len(pool.jobs) >= pool.max_jobs else "is about to submit a job"
 
 
@@ -297,13 +304,13 @@ class Scaler:
         self.pool = replace(pool, jobs=(*pool.jobs, job), next_number=job.number + 1)
         return pool.job_name(job)
 
-    def submitted(self, problem: str, now: float) -> None:
+    def submitted(self, problem: str, now: float, id: str = "") -> None:
         """The command for the last job has ended. With a `problem`, the scheduler may have the job all the same."""
         *jobs, job = self.pool.jobs
         self._submit_errors = self._submit_errors + 1 if problem else 0
         self._submit_at = now + _pause_s(self._pace.submit_s, self._submit_errors)
         self._listed_by[job.number] = now + (self._grace_s if problem else self._pace.submit_s / 2)
-        job = job if problem else replace(job, phase=Phase.PENDING)
+        job = job if problem else replace(job, phase=Phase.PENDING, id=id)
         self.pool = replace(self.pool, jobs=(*jobs, job), problem=problem)
 
 

@@ -42,11 +42,14 @@ _SLURM_REFUSED = {
     "each job has one node; the number after --slurm is that of the jobs": ("-N", "--nodes", "-a", "--array"),
     "the pool finds its jobs by their names; name the pool with --name": ("-J", "--job-name"),
     "the pool has its own script; use --setup for commands": ("--wrap",),
+    "its node drains by itself before the time is over, and a signal would end it": ("--signal",),
     "the pool would not get its jobs": ("-W", "--wait", "--test-only"),
 }
 
 _OF_JOB = re.compile(r"(SLURMD?|SRUN|SQUEUE|SCANCEL|PMIX?)_.*|(CUDA|ROCR)_VISIBLE_DEVICES")
 """The variables of an enclosing job, and those that would hide jobs from a list."""
+_OF_POOL = ("SBATCH_ARRAY_INX", "SBATCH_WAIT", "SBATCH_SIGNAL")
+"""They stand for refused options."""
 _PRIVATE = re.compile(r"MESHFLOW_(STORE|NOTIFY|REDIS|WEB)_.*")
 """Settings that guests do not need, and that may contain passwords."""
 _OF_SITE = re.compile(r"SLURM_(CONF|CONF_SERVER|CLUSTERS|JWT)")
@@ -106,7 +109,8 @@ def environment_of(pool: Pool, environ: Mapping[str, str]) -> dict[str, str]:
     kept = {name: value for name, value in environ.items() if _OF_SITE.fullmatch(name) or not _OF_JOB.fullmatch(name)}
     if "SLURM_JOB_ID" in environ:
         kept.pop("TMPDIR", None)
-    return {name: value for name, value in kept.items() if not _PRIVATE.fullmatch(name)} | pool.template.variables
+    kept |= pool.template.variables
+    return {name: value for name, value in kept.items() if not _PRIVATE.fullmatch(name) and name not in _OF_POOL}
 
 
 def output_path(pool: Pool, name: str) -> Path:
@@ -121,14 +125,15 @@ def submit_command(pool: Pool, name: str) -> str:
     return text.replace('"$@"', shlex.join(pool.template.words)).strip()
 
 
-def submit(pool: Pool, name: str, script: str, more_words: Sequence[str] = ()) -> None:
-    """Submit a job.
+def submit(pool: Pool, name: str, script: str, more_words: Sequence[str] = ()) -> str:
+    """Submit a job. Returns its id, if the answer is that of Slurm.
 
     Raises:
         BatchFailed: with the words of the command. The job may have been submitted all the same.
     """
     facts = "".join(f"{variable}={shlex.quote(value)}\n" for variable, value in _facts(pool, name).items())
-    _run(pool, 0, (*more_words, *pool.template.words), facts, script)
+    answer = _run(pool, 0, (*more_words, *pool.template.words), facts, script)
+    return found[1] if (found := re.search(r"(?m)^Submitted batch job (\d+)", answer)) else ""
 
 
 def list_jobs(pool: Pool) -> list[Listed]:

@@ -116,12 +116,12 @@ class Submitter:
         return [(status.member, status), *((report.member, report.status) for report in reports)]
 
     def _submit(self, name: str) -> None:
-        pool, problem = self._scaler.pool, ""
+        pool, problem, id = self._scaler.pool, "", ""
         try:
-            batch.submit(pool, name, job_script(pool, name))
+            id = batch.submit(pool, name, job_script(pool, name))
         except batch.BatchFailed as error:
             problem = str(error)
-        self._scaler.submitted(problem, time.monotonic())
+        self._scaler.submitted(problem, time.monotonic(), id)
         remove_old_output(pool)
 
     def _save(self) -> bool:

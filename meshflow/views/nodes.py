@@ -150,7 +150,8 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int], runs: di
     from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Every client imports this module.
 
     able = [member for member in living if not member.is_draining]
-    served = {queue for member in able for queue in (*member.queues, *member.pool_queues)}
+    served = {queue for member in able for queue in member.queues}
+    served |= {queue for member in able for pool in member.pools for queue in pool.queues}  # Or they have a problem.
     served |= {permanent(queue) for member in able if not member.is_guest for queue in member.queues}
     return [
         Problem(

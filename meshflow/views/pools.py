@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from meshflow.core.pools import MAX_FAILURES, is_paused, offer_of, submitter_of
+from meshflow.core.pools import MAX_FAILURES, is_paused, is_suspended, offer_of, submitter_of
 from meshflow.protocol.member import Status
 from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import MAX_AMOUNT, amounts_of, to_text
@@ -13,6 +13,8 @@ from meshflow.views.nodes import NodeReport, Problem
 _NEVER = re.compile(r"Partition(TimeLimit|NodeLimit|Config|Down|Inactive)|Invalid|BadConstraints|\w*Max\w*PerJob\w*")
 """Reasons of Slurm that do not pass by waiting. Source: squeue(1)."""
 
+_SILENT = "compute nodes must share the folder {}, and your profile for bash must not exit or start another shell"
+
 
 class JobReport(Struct):
     """A batch job."""
@@ -21,7 +23,8 @@ class JobReport(Struct):
     """Also that of its node."""
     id: str
     state: str
-    """`joined` while its node is up, and then `ending`; before, the word of the batch system, or `submitted`."""
+    """`joined` while its node is up, and then `ending`; before, and while it is suspended, the word of the batch
+    system, or `submitted`."""
     reason: str
     """That of the batch system."""
 
@@ -63,7 +66,7 @@ def pool_reports(pools: Sequence[Pool], reports: Sequence[NodeReport]) -> list[P
 def _job_report(pool: Pool, job: PoolJob, up: set[str]) -> JobReport:
     if (name := pool.job_name(job)) in up:
         return JobReport(name, job.id, "joined", "")
-    if job.phase is Phase.PENDING:
+    if job.phase is Phase.PENDING or is_suspended(job):
         return JobReport(name, job.id, job.state.lower() or "submitted", job.reason)
     return JobReport(name, job.id, "unconfirmed" if job.phase is Phase.UNCONFIRMED else "ending", "")
 
@@ -97,7 +100,7 @@ def _failure_text(pool: Pool, failure: Failure) -> str:
         return f"the node of {name} took none of the tasks that waited for it"
     if failure.job.phase is Phase.JOINED:
         return f"the node of {name} ended soon after it had joined"
-    hint = "" if failure.output else f", and wrote no output; compute nodes must share the folder {pool.folder}"
+    hint = "" if failure.output else f", and wrote no output; {_SILENT.format(pool.folder)}"
     return f"{name} ended without joining the mesh{hint}"
 
 

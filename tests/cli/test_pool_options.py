@@ -32,6 +32,7 @@ def up(tmp_path: Path, line: str) -> Result:
         ("--slurm 2 --time 8h -- --time=5", "the pool sets the time"),
         ("--slurm 2 --time 8h -- -p a -N2", "each job has one node"),
         ("--slurm 2 --time 8h -- --job-name x", "with --name"),
+        ("--slurm 2 --time 8h -- --signal=B:USR1@90", "drains by itself"),
         ("--slurm 2 --time 8h --name ../x", "cannot name a pool"),
         ("--slurm 2 --time 8h --queues dag", "manage no runs"),
         ("--slurm 2 --time 8h --lifetime 1h", "only --time"),

@@ -365,8 +365,15 @@ def test_a_duration_beyond_a_job_is_told_with_both_times() -> None:
     assert shortfall_among(f"memory={100 * GB}", "task", [login]) is None, "only the trial shows the memory"
 
 
-def test_status_does_not_miss_a_node_for_the_queue_of_a_pool() -> None:
-    login = replace(LOGIN, pools=(GPU,))
+def test_a_suspended_job_is_shown_as_such() -> None:
+    own = replace(pool(max_jobs=1), jobs=(PoolJob(1, Phase.WORKING, "7", "SUSPENDED"),))
+    assert [job.state for job in pool_reports([own], [NodeReport(LOGIN, status())])[0].jobs] == ["suspended"]
+    assert "has suspended" in offer_of(own).activity
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_status_does_not_miss_a_node_for_the_queue_of_a_pool(is_paused: bool) -> None:
+    login = replace(LOGIN, pools=(replace(GPU, is_paused=is_paused),))
     reports = [NodeReport(login, status(login, waiting={"task": 1, permanent("task"): 2, permanent("dag"): 1}))]
     assert [(each.text[:6], each.fix) for each in find_problems(reports, [])] == [
         ("2 task", "meshflow node --queues task")

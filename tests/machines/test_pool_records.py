@@ -85,12 +85,12 @@ def test_down_cancels_the_jobs_of_its_own_pool_only(tmp_path: Path, mesh: str, c
 
 def test_commands_get_their_facts_and_the_words_of_the_user_as_text(tmp_path: Path) -> None:
     commands = (
-        'cat >script; printf "%s\\n" >got "$name" "$time" "$minutes" "$memory_mb"',
+        'echo Submitted batch job 7; cat >script; printf "%s\\n" >got "$name" "$time" "$minutes" "$memory_mb"',
         "echo 7.a n Q no free cpus",
         "",
     )
     own = pool(tmp_path, commands=commands, words=("-A", ODD), resources="memory=1048577")
-    batch.submit(own, "p-abc-1", "the script")
+    assert batch.submit(own, "p-abc-1", "the script") == "7"
     assert (tmp_path / "got").read_text().splitlines() == ["p-abc-1", "0:01:30", "2", "514", "-A", ODD]
     assert (tmp_path / "script").read_text() == "the script"
     assert batch.list_jobs(own) == [Listed("7.a", "n", "Q", "no free cpus")]
@@ -112,9 +112,10 @@ def test_jobs_inherit_neither_an_enclosing_job_nor_passwords(tmp_path: Path) -> 
         "SQUEUE_STATES",
         "CUDA_VISIBLE_DEVICES",
         "TMPDIR",
+        "SBATCH_WAIT",
         "MESHFLOW_STORE__URL",
     ]
-    own = pool(tmp_path, variables={"PATH": "new"})
+    own = pool(tmp_path, variables={"PATH": "new", "SBATCH_ARRAY_INX": "1-3"})
     assert batch.environment_of(own, kept | dict.fromkeys(others, "1")) == kept | {"PATH": "new"}
 
 

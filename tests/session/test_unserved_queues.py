@@ -7,6 +7,7 @@ import pytest
 from meshflow.client.client import Client
 from meshflow.ids import RunId
 from meshflow.protocol import wire
+from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun
 from meshflow.views.references import WaitTimeout
@@ -27,6 +28,16 @@ def test_run_on_unserved_queue_warns_once(client: Client, mesh: FakeMesh, caplog
     mesh.store.perform([CreateRun(replace(RECORD, queue="gpu"), {})])
     assert warnings(client, caplog) == [
         f"run {RUN} waits on queue 'gpu', which no node serves; start one: meshflow node --queues gpu"
+    ]
+
+
+def test_paused_pool_is_named_instead_of_a_node(
+    client: Client, mesh: FakeMesh, caplog: pytest.LogCaptureFixture
+) -> None:
+    mesh.alice.member = replace(mesh.alice.member, pools=(PoolOffer("p", ("gpu",), "", "is paused", is_paused=True),))
+    mesh.store.perform([CreateRun(replace(RECORD, queue="gpu"), {})])
+    assert warnings(client, caplog) == [
+        f"run {RUN} waits on queue 'gpu', whose pool 'p' is paused; see why: meshflow status"
     ]
 
 

@@ -70,8 +70,10 @@ class QueueMonitor:
         for queue in dict.fromkeys(needed):
             if queue not in served and queue not in self._reported:
                 self._reported[queue] = None
-                fix = node_command(plain_queue(queue))
-                _LOG.warning("run %s waits on queue %r, which no node serves; start one: %s", self._run, queue, fix)
+                why = f"which no node serves; start one: {node_command(plain_queue(queue))}"
+                for pool in (pool for member in alive for pool in member.pools if queue in pool.queues):
+                    why = f"whose pool {pool.name!r} {pool.activity}; see why: meshflow status"
+                _LOG.warning("run %s waits on queue %r, %s", self._run, queue, why)
 
 
 def check_intervals() -> Iterator[float]:
