@@ -26,7 +26,7 @@ from meshflow.replication.folder import ReplicaFolder
 from meshflow.replication.mongod import Server, find_program, free_port
 from meshflow.store.base import Store
 from meshflow.store.export import Item, digest, import_items
-from meshflow.store.host_file import network_file_system
+from meshflow.store.host_file import check_host, mark_of, network_file_system
 from meshflow.store.location import EMBEDDED_FILE, Location, note_location, read_location
 from meshflow.store.mongo import Fence, check_fits
 from meshflow.store.sqlite import SqliteStore
@@ -90,6 +90,7 @@ def embed(state: Path, location: Location, keys: Sequence[MeshKey], on_step: Cal
     if kind := network_file_system(state):
         raise UsageError(f"the state folder {state} is on {kind}; do this on a host where it is on a local disk")
     path, draft, host = state / EMBEDDED_FILE, state / f"new-{EMBEDDED_FILE}", socket.gethostname()
+    check_host(path)
     with _move_lock(state) as lock, closing(open_replicated(location, certificates(state, keys))) as source:
         mover = lock.read() or secrets.token_hex(8)
         _write(lock, mover)
@@ -109,6 +110,7 @@ def embed(state: Path, location: Location, keys: Sequence[MeshKey], on_step: Cal
             note_location(state, Location(location.generation + 1, is_here=True))
         finally:
             _remove(draft)
+            mark_of(draft).unlink(missing_ok=True)
             with suppress(StoreError):  # A node of this host does it later.
                 if read_location(state).generation <= location.generation:
                     source.remove_fence(mover)

@@ -5,6 +5,9 @@ SQLite does not notice if two hosts use one file on a network file system, and t
 file system, the first host marks a file as its own, with a link beside it: `store.sqlite.host -> lab-a`. Another host
 that shares the folder puts its embedded store beside it, and cannot open any file that belongs to a different host.
 
+A host cannot know whether it exports its own disk. So there it makes a mark too: a plain file with its name, instead of
+the link. Other hosts respect it, and this host does so under any name, as a laptop or a container has.
+
 If a batch job makes the mark, it names the job too: `node7 cluster:4711:0`. Another host takes such a file over when
 Slurm says that all its jobs have ended. A process outside of a job makes the mark permanent, because nobody can tell
 when it ends. The embedded store is never taken over.
@@ -14,6 +17,7 @@ import ctypes
 import os
 import socket
 import time
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -109,19 +113,42 @@ def _hostname() -> str:
     return socket.gethostname()
 
 
+def mark_of(path: Path) -> Path:
+    """The file that names the host of `path`."""
+    return path.with_name(path.name + ".host")
+
+
 def _mark(path: Path, own: str) -> str:
     """The mark of the file. If it has none, it gets `own`."""
-    link = path.with_name(path.name + ".host")
+    link = mark_of(path)
     try:
         link.symlink_to(own)
     except FileExistsError:
-        return os.readlink(link)
+        return os.readlink(link) if link.is_symlink() else link.read_text("utf-8", "replace").strip()
     return own
 
 
-def _owner(path: Path) -> str:
-    """The host that the file belongs to. If no other host has claimed it, this host claims it."""
-    return _mark(path, _hostname()).partition(" ")[0]
+def _claim_own_disk(path: Path) -> bool:
+    """Mark a file on a disk of this host. False: it is elsewhere, or a host that mounts this disk was first."""
+    if network_file_system(path.parent):
+        return False
+    name = f"{_hostname()}\n".encode()
+    with suppress(OSError):  # A folder that is only read needs no mark, and a link is not followed.
+        fileno = os.open(mark_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        with open(fileno, "r+b") as file:
+            if file.read() != name:
+                os.pwrite(fileno, name, 0)
+                file.truncate(len(name))
+    return not os.path.islink(mark_of(path))
+
+
+def owner_of(path: Path) -> str:
+    """The host that the file belongs to. If no other host has claimed it, this host claims it.
+
+    Raises:
+        OSError: it cannot be marked.
+    """
+    return _hostname() if _claim_own_disk(path) else _mark(path, _hostname()).partition(" ")[0]
 
 
 def _claim(path: Path) -> str:
@@ -143,7 +170,7 @@ def _claim(path: Path) -> str:
 
 def _replace_mark(path: Path, old: str, new: str) -> bool:
     """Only one process at a time can have the next link. False: another one has it, or was earlier."""
-    link, following = path.with_name(path.name + ".host"), path.with_name(path.name + ".host.next")
+    link, following = mark_of(path), path.with_name(path.name + ".host.next")
     try:
         following.symlink_to(new)
     except FileExistsError:
@@ -159,7 +186,7 @@ def own_file(path: Path) -> Path:
     """The path of a file for this host alone, in a folder that several hosts may share. The first host uses `path`
     itself."""
     try:
-        if not network_file_system(path.parent) or not path.parent.is_dir() or _owner(path) == _hostname():
+        if not path.parent.is_dir() or owner_of(path) == _hostname():
             return path
     except OSError:
         return path  # Opening the file will report the problem.
@@ -173,9 +200,9 @@ def check_host(path: Path) -> None:
         StoreError: the file belongs to another host.
         StoreUnavailable: the file system cannot store the note with the name of the owner.
     """
-    kind = network_file_system(path.parent)
-    if not kind:
+    if _claim_own_disk(path):
         return
+    kind = network_file_system(path.parent) or "a disk that other hosts mount"
     try:
         owner, *jobs = _claim(path).split(" ")
     except OSError as problem:

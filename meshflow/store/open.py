@@ -14,7 +14,7 @@ from meshflow.errors import UsageError
 from meshflow.event_log import log_problem
 from meshflow.store import mongo_url
 from meshflow.store.base import Store
-from meshflow.store.host_file import own_file
+from meshflow.store.host_file import own_file, owner_of
 
 _MONGO = ("mongodb://", "mongodb+srv://")
 _SQLITE = "sqlite://"
@@ -41,10 +41,11 @@ def open_store(url: str, embedded: Path | None = None, *, is_alone: bool = False
 
         return MemoryStore()
     path = sqlite_path(url, embedded)
-    if url in ("", "embedded") and path != embedded and not path.exists():
+    if url in ("", "embedded") and embedded is not None and path != embedded and not path.exists():
         log_problem(
-            f"this host begins an empty store, {path}: other hosts have theirs in the same folder and cannot share "
-            f"them; if this host had another name before, stop its nodes and rename its old file to {path.name}"
+            f"this host begins an empty store, {path}: host {owner_of(embedded)} has its runs in the same folder, and "
+            f"two hosts cannot share a file; to use these runs, join a node of that host (--join); if this host had "
+            f"another name before, stop its nodes and rename its old file to {path.name}"
         )
     if is_alone:
         from meshflow.store.sqlite import SqliteStore

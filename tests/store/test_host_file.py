@@ -27,12 +27,12 @@ def test_each_host_has_an_embedded_store_of_its_own_in_a_shared_home(tmp_path: P
     path = tmp_path / "store.sqlite"
     for host in ("a", "b"):
         on_host(host)
-        store = open_store("", path)
+        store = open_store("", path, is_alone=True)  # A store process would be of the real host.
         assert ask(store, create(name=host)) is True
         store.close()
     for host, file in (("a", "store.sqlite"), ("b", "store-b.sqlite")):
         on_host(host)
-        store = open_store("embedded", path)
+        store = open_store("embedded", path, is_alone=True)
         assert load(store).name == host
         store.close()
         assert store_name("", path).endswith(f"/{file}")
@@ -43,8 +43,9 @@ def test_new_host_in_shared_home_logs_once_that_its_store_is_empty(tmp_path: Pat
     path = tmp_path / "store.sqlite"
     for host in ("a", "b", "b"):
         on_host(host)
-        open_store("", path).close()
+        open_store("", path, is_alone=True).close()
     (said,) = caplog.messages
+    assert "host a has its runs" in said
     assert "rename its old file to store-b.sqlite" in said
 
 
@@ -69,10 +70,40 @@ def test_store_file_on_nfs_is_refused_to_other_host_until_marker_is_removed(tmp_
     SqliteStore(path).close()
 
 
-def test_no_host_marker_is_written_on_local_disk(tmp_path: Path) -> None:
+@pytest.fixture
+def on_disk(monkeypatch: pytest.MonkeyPatch):
+    """Makes this process one of that host. Those whose names begin with `client` mount the disk of the others."""
+
+    def switch(name: str) -> None:
+        monkeypatch.setattr(host_file, "network_file_system", lambda _folder: "NFS" * name.startswith("client"))
+        monkeypatch.setattr(host_file, "_hostname", lambda: name)
+
+    return switch
+
+
+@pytest.mark.parametrize(("first", "second"), [("server", "client"), ("client", "server")])
+def test_file_server_and_its_client_do_not_share_a_store(tmp_path: Path, on_disk, first: str, second: str) -> None:
+    path = tmp_path / "store.sqlite"
+    on_disk(first)
+    SqliteStore(path).close()
+    on_disk(second)
+    assert host_file.own_file(path).name == f"store-{second}.sqlite"
+    with pytest.raises(StoreError, match=f"belongs to host {first};"):
+        SqliteStore(path)
+    on_disk(first)
+    assert host_file.own_file(path) == path
+
+
+def test_host_keeps_the_store_on_its_own_disk_under_another_name(tmp_path: Path, on_disk) -> None:
     assert host_file.network_file_system(tmp_path / "not" / "there") == ""
-    SqliteStore(tmp_path / "store.sqlite").close()
-    assert not list(tmp_path.glob("*.host"))
+    path = tmp_path / "store.sqlite"
+    for name in ("laptop-at-work", "laptop"):
+        on_disk(name)
+        assert host_file.own_file(path) == path
+        SqliteStore(path).close()
+    on_disk("client")
+    with pytest.raises(StoreError, match="belongs to host laptop;"):
+        SqliteStore(path)
 
 
 def test_too_old_sqlite_raises_with_required_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
