@@ -71,6 +71,17 @@ def test_at_most_once_call_returned_unstarted_is_redispatched() -> None:
     assert calling.jobs(ANN)[0].calls == (b"7",)
 
 
+def test_call_fails_only_with_the_tenth_guest_that_ends() -> None:
+    calling = Calling()
+    (call,) = calling.add(b"7")
+    for node in [NodeId(f"job {number}") for number in range(10)]:
+        calling.caller.set_members([replace(GUEST, id=node)])
+        calling.grant(node, 1)
+        assert len(calling.jobs(node)) == 1
+    calling.meet()
+    assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, which has happened to it 10 times")]
+
+
 def test_call_fails_after_losing_three_nodes() -> None:
     calling = Calling(ANN)
     (call,) = calling.add(b"7")

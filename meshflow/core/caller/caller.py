@@ -239,13 +239,13 @@ class Caller:
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members. Calls on former members are sent again."""
         alive = {member.id: None for member in members}
-        self._members = members
+        self._members, guests = members, self._dispatcher.guests
         self._sharing = {member.id: None for member in members if member.build >= SINCE_BUILD}
         self._waiting.set_members(for_calls(members), self.lease_supply.is_local)
         for node in self._active.nodes:
             if node not in alive:
                 for number, _ in self._active.at(node):
-                    self._lose(self._take(number), "its node is gone")
+                    self._lose(self._take(number), "its node is gone", is_guest=node in guests)
         self.ended += [no_local_node_error(call) for call in self._waiting.take_unservable()]
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
@@ -488,7 +488,8 @@ class Caller:
         self._waiting.line(calls[0].function).out_count -= 1
         return calls
 
-    def _lose(self, calls: Sequence[Call], why: str) -> None:
+    def _lose(self, calls: Sequence[Call], why: str, *, is_guest: bool = False) -> None:
+        max_losses = self._settings.max_guest_losses if is_guest else self._settings.max_losses
         retried: list[Call] = []
         for call in calls:
             call.loss_count += 1
@@ -496,7 +497,7 @@ class Caller:
                 continue
             if call.function.at_most_once:
                 self.ended.append(CallResults((call,), reason=f"{why}, and it may be made at most once"))
-            elif call.loss_count >= self._settings.max_losses:
+            elif call.loss_count >= max_losses:
                 self.ended.append(
                     CallResults((call,), reason=f"{why}, which has happened to it {call.loss_count} times")
                 )

@@ -15,6 +15,8 @@ class CallerSettings(Struct):
     """Seconds without any news about batches after which their node is asked. Above the worker's `holding_s`."""
     max_losses: int = 3
     """A call fails after this number of its nodes have died, because it may be the cause."""
+    max_guest_losses: int = 10
+    """The same if the last node was a guest, because batch jobs often end for other reasons."""
     max_batches: int = 1024
     """The maximum number of batches of a function that wait for credit at the same time."""
     max_out: int | None = None

@@ -483,7 +483,7 @@ class DagOwner:
         for task, _ in self.active.at(guest.id):
             needs = self.fold.needs.of(task, self.fold.tasks.shapes[task])
             more = needs_after_cut(needs, now - self.active.sent_at(task), guest.lifetime_s)
-            effects += self._lose(task, "the time of its node was over", more)
+            effects += self._lose(task, "its node was stopped, or its time was over", more)
         return effects + self.node_gone(guest.id)
 
     def _lose(self, task: int, why: str, needs: str = "") -> list[Effect]:
