@@ -41,8 +41,11 @@ _MAX_REASON_CHARS = 40
 
 _PENDING = (Phase.UNCONFIRMED, Phase.PENDING)
 _WITHOUT_WORK = (Phase.JOINED, Phase.UNUSED)
-_QUEUED = ("PENDING", "PEND", "Q")
-"""The states of a job that waits, in Slurm, LSF and PBS."""
+_QUEUED, _RUNNING = ("PENDING", "PEND", "Q"), ("RUNNING", "RUN", "R")
+"""The states of a job in Slurm, LSF and PBS."""
+
+_JOIN_S = 50.0
+"""A job that runs should have joined after this time. With the default `poll_s`, the next list shows it."""
 
 Demand = Mapping[tuple[str, str], float]
 """The number of waiting tasks and calls, by queue and needs."""
@@ -94,6 +97,8 @@ def _activity(pool: Pool) -> str:
         return f"is paused after {MAX_FAILURES} failed jobs"
     if pool.problem:
         return "gets errors from the batch system"
+    if any(job.is_late for job in pending):
+        return "has a job that runs, but does not join; see meshflow status"
     if pending:
         reason = next((job.reason for job in pending if job.reason), "")[:_MAX_REASON_CHARS]
         return "has submitted a job" + (f", which is pending ({reason})" if reason else "")
@@ -164,6 +169,8 @@ class Scaler:
         """A command may have been cut short, and its request may still wait at the scheduler."""
         self._listed_by = {job.number: now + self._grace_s for job in pool.jobs if job.phase is Phase.UNCONFIRMED}
         """The time until which each of the latest jobs may be missing in a list."""
+        self._running_since: dict[int, float] = {}
+        """For the jobs that run, and have not joined."""
         self._young_until: dict[int, float] = {}
         """For each node that has just joined, the time before which it does not end by itself."""
         self._listed_at = -math.inf
@@ -234,12 +241,22 @@ class Scaler:
         self.pool = replace(self.pool, jobs=tuple(jobs[number] for number in sorted(jobs)), next_number=next_number)
         if listing is None:
             return []
+        self._note_late_jobs(now)
         for job in self.pool.jobs:
             is_overdue = self._listed_at >= self._listed_by.get(job.number, -math.inf)
             if job.number not in listing and job.number not in own and is_overdue:
                 self._ended(job)
         self._was_away = False
         return self._cancel_spare(now)
+
+    def _note_late_jobs(self, now: float) -> None:
+        pool, jobs = self.pool, []
+        running = [job.number for job in pool.jobs if job.phase is Phase.PENDING and job.state in _RUNNING]
+        self._running_since = {number: self._running_since.get(number, now) for number in running}
+        for job in pool.jobs:
+            is_late = now - self._running_since.get(job.number, now) >= _JOIN_S
+            jobs.append(replace(job, is_late=is_late, output=self._output_of(pool.job_name(job)) if is_late else ()))
+        self.pool = replace(pool, jobs=tuple(jobs))
 
     def _with_node(self, job: PoolJob, member: Member, status: NodeStatus | None, now: float) -> PoolJob:
         if status is None or job.phase is Phase.WORKING:

@@ -72,6 +72,10 @@ class PoolJob(Struct):
     """These three are the words of the batch system; empty: it has not listed the job yet."""
     address: str = ""
     """That of its node; empty: it has not joined."""
+    is_late: bool = False
+    """Whether it has run for long, and its node has not joined."""
+    output: tuple[str, ...] = ()
+    """Its last lines, while it is late."""
 
 
 class Failure(Struct):

@@ -88,6 +88,10 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
         if stuck := [job for job in report.jobs if _NEVER.match(job.reason)]:
             text = f"job {stuck[0].name} of {subject} cannot start as it is: {stuck[0].reason}"
             found.append(Problem("pool_job_stuck", text, "repeat its meshflow up with another time, size or partition"))
+        for job in [job for job in pool.jobs if job.is_late and job.phase is Phase.PENDING][:1]:
+            text = f"job {pool.job_name(job)} of {subject} runs, but its node has not joined the mesh"
+            fix = f"unless its --setup is slow, let the compute nodes and {pool.host} connect to each other"
+            found.append(Problem("pool_job_late", text, fix, job.output))
         if report.node and pool.problem:
             fix = f"if this lasts, make that command work on {pool.host}"
             found.append(Problem("batch_error", f"{subject} tries again later: {pool.problem}", fix))

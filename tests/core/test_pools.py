@@ -53,7 +53,7 @@ class Cluster:
     saved: Pool = field(default_factory=pool)
     waiting: int = 0
     starts: str = "working"
-    """What becomes of a job: `working`, `idle`, `pending` or `crashing`."""
+    """What becomes of a job: `working`, `idle`, `pending`, `running` without a node, or `crashing`."""
     error: str = ""
     """`refuses` all commands, or `hangs` after it has taken a job."""
     lifetime_s: int = 8 * HOUR_S
@@ -104,7 +104,11 @@ class Cluster:
 
     def _nodes(self) -> list[tuple[Member, NodeStatus | None]]:
         has = {"resources": f"cpus=4 memory={GB}", "lifetime_s": self.lifetime_s}
-        up = [Member(NodeId(name), name, name=name, **has) for name, state in self.jobs.items() if state != "pending"]
+        up = [
+            Member(NodeId(name), name, name=name, **has)
+            for name, state in self.jobs.items()
+            if state in ("working", "idle")
+        ]
         asked = self.scaler.needs_status(up)
         done = {each: int(self.jobs[each.name] == "working") for each in asked}
         return [(each, status(each, done_count=done[each]) if each in done else None) for each in up]
@@ -304,6 +308,17 @@ def test_nodes_that_join_and_die_at_once_pause_the_pool(life_s: int, count: int)
         cluster.run(life_s).jobs.clear()
     assert len(cluster.run(120).submits) == count
     assert ["ended soon after it had joined" in each.text for each in problems(cluster)] == [True] * (count == 3)
+
+
+def test_a_job_that_runs_without_joining_shows_its_output() -> None:
+    cluster = Cluster(starts="running")
+    assert not problems(cluster.run(40))
+    assert [(each.code, each.output) for each in problems(cluster.run(60))] == [
+        ("pool_job_late", ("no python in p-abc-1",))
+    ]
+    assert "does not join" in offer_of(cluster.saved).activity
+    cluster.jobs["p-abc-1"] = "idle"
+    assert not problems(cluster.run(TURN_S))
 
 
 def test_a_requeued_job_is_pending_again_and_is_cancelled_if_nothing_waits() -> None:

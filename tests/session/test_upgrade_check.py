@@ -9,6 +9,7 @@ from meshflow.core.run.old_nodes import LaterTasks
 from meshflow.errors import UsageError
 from meshflow.packing.bundles import pack_tasks
 from meshflow.packing.submission import pack_dag
+from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.structs import replace
 from meshflow.session.runs.upgrade_check import check_nodes
 from meshflow.tasks import ShellTask
@@ -73,6 +74,13 @@ def test_submission_warns_if_settings_of_libraries_will_be_ignored(has_new_node,
     members = [OLD, member(ANN, build=BUILD)] if has_new_node else [OLD]
     check_nodes(workflow_record(), submission, SimpleNamespace(living=lambda: members, nodes=list))
     assert ["do not hold on the queue 'task'" in each for each in caplog.messages] == [True] * (not has_new_node)
+
+
+def test_a_pool_counts_as_a_new_node():
+    login = member(ANN, build=BUILD, queues=("workflow", "dag"))
+    with pytest.raises(UsageError, match="upgrade bob"):
+        check(lambda: find_files("$name"), [OLD, login])
+    check(lambda: find_files("$name"), [OLD, replace(login, pools=(PoolOffer("p", ("task",), "", ""),))])
 
 
 def test_keep_going_is_refused_beside_any_old_node():

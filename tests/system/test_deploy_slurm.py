@@ -73,7 +73,8 @@ def cluster(hosts: list[str], make_mesh: MakeMesh, tmp_path: Path) -> Iterator[C
 def test_job_runs_a_command_on_all_its_hosts_and_the_next_takes_the_store_over(cluster: Cluster) -> None:
     cluster.deploy("--nodes 2 --slots 1 --time 10m -- meshflow submit 'spread me.py' --wait")
     first = cluster.sbatch("mesh.sh")
-    assert cluster.end_of(first)[0] == "0:0"
+    code, output = cluster.end_of(first)
+    assert (code, "copy this file" in output) == ("0:0", False)
     mark = Path(cluster.mesh.environment["MESHFLOW_STATE_DIR"], "batch/batch.sqlite.host")
     assert os.readlink(mark) == f"compute test:{first}:0"
     second = cluster.sbatch("--nodes=1 --nodelist=login mesh.sh sh -c 'echo is $(meshflow result @last); exit 3'")

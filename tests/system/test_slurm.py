@@ -1,13 +1,14 @@
 """Pools on a real Slurm, whose compute node is another host."""
 
 import json
+import subprocess
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.skips import LONG, STRESS
+from tests.skips import LONG, STRESS, needs_program
 from tests.system.conftest import MakeMesh
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually
@@ -190,6 +191,17 @@ def test_a_task_runs_again_if_slurm_ends_its_job_at_the_time_limit_or_requeues_i
     assert await_attempt(3) == id
     login.write("gate", "")
     eventually(lambda: ask(login, "status", run)["state"] == "completed", "the run has completed")
+
+
+@LONG
+@needs_program("nft")
+def test_a_job_behind_a_firewall_is_a_finding(slurm: Slurm, login: RealMesh, hosts: list[str]) -> None:
+    port = ask(login, "nodes")["items"][0]["address"].rpartition(":")[2]
+    rules = f"table inet test {{ chain out {{ type filter hook output priority 0; tcp dport {port} drop; }}; }}"
+    subprocess.run(["ip", "netns", "exec", hosts[1], "nft", rules], check=True)
+    succeed(login, "up", "--slurm", "1", "--time", "10m")
+    eventually(lambda: "no node answers at" in succeed(login, "status"), "status shows its output", 180)
+    assert "pool_job_late" in [each["code"] for each in ask(login, "doctor")["findings"]["items"]]
 
 
 def most_at_once(slurm: Slurm) -> int:

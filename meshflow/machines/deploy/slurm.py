@@ -65,7 +65,9 @@ case $end in '' | *[!0-9]*) lifetime=365d ;; *) lifetime=$((end - $(date +%s)))s
 # shellcheck disable=SC2016  # Each host expands these.
 guest='
     folder=$(mktemp -d); trap "rm -rf \\"\\$folder\\"" EXIT; trap : TERM
-    MESHFLOW_RUNTIME_DIR=$folder/run MESHFLOW_STATE_DIR=$folder/state "$@" --name="$SLURMD_NODENAME"'
+    export MESHFLOW_RUNTIME_DIR="$folder/run" MESHFLOW_STATE_DIR="$folder/state"
+    # If the command ends before the node is up, this ends by SIGTERM, which is no error.
+    {{ (exec "$@" --name="$SLURMD_NODENAME" 2>&3); }} 3>&2 2>/dev/null || [ $? = 143 ]'
 "$@" &
 command=$!
 mkfifo "$scratch/input"
@@ -116,7 +118,7 @@ def script(launch: Launch, state: Path, store_url: str, node_count: int, time_s:
         *([f"--gres=gpu:{gpus}"] if int(gpus := launch.value("--gpus", "0")) else []),
     ]
     python, key_file = quote(launch.python), quote(launch.value("--key-file", str(shared_key_path(state / mesh))))
-    make_key = f"[ -e {key_file} ] || {python} -P -m meshflow key make >/dev/null\n"
+    make_key = f'[ -e {key_file} ] || said=$({python} -P -m meshflow key make 2>&1) || {{ echo "$said"; exit 1; }}\n'
     url = launch.value("--store", store_url)
     url = str(state / mesh / "batch.sqlite") if is_automatic(url) else url
     store = [] if url == store_url and is_mongo(url) else [f"--store={url}"]  # That of the settings has its password.

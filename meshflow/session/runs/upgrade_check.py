@@ -46,7 +46,7 @@ def _obstacle(record: RunRecord, submission: Submission, members: Sequence[Membe
     if is_watch or record.keep_going:  # Such a node drops these from each record that it passes on.
         return f"nodes of MeshFlow 0.1.0 do not know {'watches' if is_watch else '--keep-going'}; upgrade {_names(old)}"
     for queue in dict.fromkeys(queues_for_later_nodes(record.queue, submission.dags.values())):
-        if old := only_old(queue, members):
+        if (old := only_old(queue, members)) and not any(queue in each.pool_queues for each in members):
             return (
                 f"it uses features that MeshFlow 0.1.0 lacks, and all nodes for the queue {queue!r} have this version; "
                 f"upgrade {_names(old)}, or start another node"
