@@ -7,15 +7,19 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from meshflow.config.config import Config
+from meshflow.config.config import Config, store_url
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.machines import node_process
 from meshflow.network.address import Address, NoAddress, advertised_address, parse_address, resolve
 from meshflow.network.folder import find_key, runtime_folder, share_key, state_folder, state_path
+from meshflow.network.remote_host import up_nodes
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import NoMesh
+from meshflow.store.host_file import mark_of, own_file, owner_of
+from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
 
 _ANY = "0.0.0.0"
 _FIRST_FREE_PORT = 32768
@@ -87,6 +91,10 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
     mesh = config.settings.mesh
     words, runtime = words or local_options(mesh.name), runtime_folder(mesh.name, os.environ)
     addresses = sorted((entry.address for entry in runtime.peers()), key=is_loopback)
+    if not addresses and (process := node_process.running(local_folder(mesh.name))) and process["address"]:
+        addresses = [process["address"]]  # Its session had another runtime folder, or a logout has removed it.
+    if not addresses:
+        _check_store_is_here(config, words)
     asked = option_value(words, "--bind") or mesh.bind or toward
     if addresses and is_loopback(addresses[0]) and not (asked and is_loopback(asked)):
         raise loopback_refusal(toward)
@@ -103,6 +111,23 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
     if member is None or member.is_draining:
         raise UsageError("the node of this host is about to leave; repeat this when it has")
     return LocalNode(member, key.path, not addresses, _fixed_port(config, words, parse_address(address).port))
+
+
+def _check_store_is_here(config: Config, words: Sequence[str]) -> None:
+    """A node would silently begin a second store, if another host with this state folder has the first."""
+    mesh = config.settings.mesh
+    state, url = state_path(mesh.name, os.environ), option_value(words, "--store") or store_url(config.settings.store)
+    if mesh.join or "--join" in words or not is_automatic(url) or read_location(state).generation:
+        return
+    text = "the runs of this mesh are on {}, which shares this state folder; type this there, or {}"
+    for node in up_nodes(state):
+        if node["host"] != socket.gethostname() and node["address"] and not node["word"]:
+            with suppress(NoMesh), closing(open_mesh(config.settings, node["address"])) as connection:
+                connection.connect()
+                raise UsageError(text.format(node["host"], f"add --join {node['address'].removeprefix('tcp://')}"))
+    if (store := state / EMBEDDED_FILE).exists() and not own_file(store).exists():
+        advice = f"use another --mesh; if that host is gone for good: rm {mark_of(store)}"
+        raise UsageError(text.format(owner_of(store), advice))
 
 
 def local_options(mesh: str) -> list[str]:

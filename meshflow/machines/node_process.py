@@ -118,7 +118,7 @@ def start(
             process = {**note, "pid": pid, "born": start_time(pid), "address": "", "host": socket.gethostname()}
             process["temporary"] = os.path.abspath(os.environ.get("TMPDIR") or "/tmp")
             Path(folder, "process.json").write_text(json.dumps(process))
-        process["address"] = _await_address(folder, mesh, process["pid"])
+        process["address"] = process["address"] or _await_address(folder, mesh, process["pid"])
         Path(folder, "process.json").write_text(json.dumps(process))
     return str(process["address"])
 

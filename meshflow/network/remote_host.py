@@ -115,9 +115,12 @@ def up_nodes(state: Path) -> list[dict[str, Any]]:
 
 
 def up_addresses(state: Path) -> list[str]:
-    """Those of the nodes of `up` on other hosts with this state folder, where it was typed."""
-    others = [each for each in up_nodes(state) if each["host"] != socket.gethostname() and not each["word"]]
-    return [each["address"] for each in others if each["address"]]
+    """Those of the nodes of `up` that no runtime folder shows: on this host, after a logout or from another kind of
+    session; and on other hosts with this state folder, where it was typed."""
+    own = [each for each in up_nodes(state) if each["host"] == socket.gethostname()]
+    found = [each for each in own if each.get("born") and start_time(each["pid"]) == each["born"]]
+    found += [each for each in up_nodes(state) if each not in own and not each["word"]]
+    return [each["address"] for each in found if each["address"]]
 
 
 def _pool_addresses(mesh: str) -> list[str]:

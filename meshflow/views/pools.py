@@ -88,6 +88,9 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
         if stuck := [job for job in report.jobs if _NEVER.match(job.reason)]:
             text = f"job {stuck[0].name} of {subject} cannot start as it is: {stuck[0].reason}"
             found.append(Problem("pool_job_stuck", text, "repeat its meshflow up with another time, size or partition"))
+        if held := [job for job in report.jobs if "held" in job.reason.lower()]:
+            text = f"job {held[0].name} of {subject} is held: {held[0].reason}"
+            found.append(Problem("pool_job_stuck", text, f"release it: scontrol release {held[0].id}"))
         for job in [job for job in pool.jobs if job.is_late and job.phase is Phase.PENDING][:1]:
             text = f"job {pool.job_name(job)} of {subject} runs, but its node has not joined the mesh"
             fix = f"unless its --setup is slow, let the compute nodes and {pool.host} connect to each other"

@@ -400,6 +400,7 @@ def test_status_does_not_miss_a_node_for_the_queue_of_a_pool(is_paused: bool) ->
     [
         ("Priority", []),
         ("PartitionTimeLimit", ["pool_job_stuck"]),
+        ("JobHeldUser", ["pool_job_stuck"]),
         ("QOSMaxWallDurationPerJobLimit", ["pool_job_stuck"]),
     ],
 )

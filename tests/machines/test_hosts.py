@@ -252,6 +252,15 @@ def test_another_login_node_finds_the_node_of_up_without_a_pool() -> None:
     assert open_mesh(Settings()).addresses() == remote_host.find_mesh("default")[0] == ["tcp://127.0.0.1:1"]
 
 
+def test_up_begins_no_second_store_beside_that_of_another_login_node() -> None:
+    node_process.create(str(state := state_path("default", os.environ)))
+    (state / "store.sqlite").touch()
+    (state / "store.sqlite.host").symlink_to("login1")
+    result = meshflow("up", "--bind", "127.0.0.1")
+    meshflow("down", "--now")
+    assert (result.exit_code, "the runs of this mesh are on login1" in result.stderr) == (2, True), result.stderr
+
+
 def test_down_names_what_it_knows_if_a_name_is_neither_pool_nor_host(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     node_process.create(str(pool_folder(state_path("default", os.environ), "gpu")))

@@ -141,6 +141,9 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     lab1, lab2, *_ = hosts.values()
     lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
     lab1.run("meshflow up lab2 lab3")
+    other_session = f"env MESHFLOW_RUNTIME_DIR={lab1.folder}/other meshflow"
+    assert states(lab1.run(f"{other_session} up")) == {"here": "running"}
+    assert "lab2" in lab1.run(f"{other_session} nodes").stdout
     for host in (lab1, lab2):
         os.kill(node_of(host), signal.SIGKILL)
         eventually(lambda host=host: not host.processes(), "its processes end")

@@ -67,7 +67,7 @@ guest='
     folder=$(mktemp -d); trap "rm -rf \\"\\$folder\\"" EXIT; trap : TERM
     export MESHFLOW_RUNTIME_DIR="$folder/run" MESHFLOW_STATE_DIR="$folder/state"
     # If the command ends before the node is up, this ends by SIGTERM, which is no error.
-    {{ (exec "$@" --name="$SLURMD_NODENAME" 2>&3); }} 3>&2 2>/dev/null || [ $? = 143 ]'
+    "$@" --name="$SLURMD_NODENAME" || [ $? = 143 ]'
 "$@" &
 command=$!
 mkfifo "$scratch/input"
