@@ -226,6 +226,7 @@ def node_document(node: "NodeReport") -> Document:
         name=member.name or member.id,
         state=node.state,
         address=member.address,
+        further_addresses=list(member.addresses[1:]),
         host=member.host,
         pid=member.pid,
         queues=list(member.queues),

@@ -74,5 +74,5 @@ def connect_or_offline(config: Config, environ: Mapping[str, str] = os.environ) 
         return Client(config, mesh=OfflineMesh(store))
 
 
-def _refuse_dial(address: str) -> NoReturn:
+def _refuse_dial(address: object) -> NoReturn:
     raise NoMesh(f"no node is up; '{address}' was not asked")

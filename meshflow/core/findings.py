@@ -8,7 +8,7 @@ from typing import TypeVar
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Port, Software
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.resources import DURATION, GPUS, amounts_of, lacking, size_text, total_of
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, field
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -17,7 +17,7 @@ MAX_SKEW_S = 5.0
 MIN_FREE_BYTES = 1 << 30
 
 _LISTED_COUNT = 5
-_NO_ROUTE = "network is unreachable"
+NO_ROUTE = "network is unreachable"
 """Firewalls, and hosts that are down, cause "no route to host" instead."""
 _INSTALLERS = ("pip", "setuptools", "wheel", "uv", "meshflow-mesh")
 """Their versions do not matter to tasks, or are compared by themselves."""
@@ -30,6 +30,15 @@ class Finding(Struct):
     """A stable code, for scripts."""
     text: str
     remedy: str
+
+
+class Route(Struct):
+    """An address that is in use, of a node that has several."""
+
+    node: str
+    address: str
+    sources: tuple[str, ...]
+    """The sites that reach it there."""
 
 
 class Use(Struct):
@@ -60,6 +69,8 @@ class Site(Struct, frozen=False):
     contacts: Contacts | None = None
     failures: tuple[Failure, ...] = ()
     """Its connections to others."""
+    chosen: dict[str, str] = field(default_factory=dict)
+    """As in `Contacts`."""
     unchecked: str = ""
     """Why it was not checked whole."""
 
@@ -72,6 +83,11 @@ class Site(Struct, frozen=False):
     def address(self) -> str:
         """Where the others should reach it; empty: nowhere."""
         return self.member.address if self.member else self.facts.address if self.facts else ""
+
+    @property
+    def further(self) -> tuple[str, ...]:
+        """Its other addresses."""
+        return self.member.addresses[1:] if self.member else ()
 
     @property
     def runs_tasks(self) -> bool:
@@ -123,6 +139,17 @@ def judge(sites: Sequence[Site], folders: Sequence[str] = (), uses: Sequence[Use
     return list(dict.fromkeys(found))
 
 
+def routes(sites: Sequence[Site]) -> list[Route]:
+    """At which addresses the nodes that have several were reached, and by whom."""
+    reached = _grouped(
+        ((target.name, _plain(site.chosen[target.id])), site.name)
+        for target in sites
+        for site in sites
+        if target.id in site.chosen and not any((f.target, f.port) == (target.id, Port.NODE) for f in site.failures)
+    )
+    return [Route(node, address, (*sources,)) for (node, address), sources in reached.items()]
+
+
 def folders_of(site: Site, folders: Sequence[str], uses: Sequence[Use]) -> tuple[str, ...]:
     """The folders that a site should share with others."""
     used = [use.folder for use in uses if use.folder and site.could_run(use)]
@@ -160,7 +187,7 @@ def _names(sites: Iterable[Site]) -> str:
 def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
     real = {site.id for site in sites if site.facts is None or site.facts.has_address}
     unrouted = {
-        (s.id, each.target) for s in sites for each in s.failures if each.detail == _NO_ROUTE and each.target in real
+        (s.id, each.target) for s in sites for each in s.failures if each.detail == NO_ROUTE and each.target in real
     }
     unrouted |= {(target, source) for source, target in unrouted}
     yield from _missing_routes(sites, unrouted)
@@ -181,7 +208,8 @@ def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
             )
             continue
         for pairs in _grouped(((each.port, each.cause), (each, site)) for each, site in failed).values():
-            yield _failed_connection(target, pairs[0][0], _names(site for _, site in pairs))
+            address = pairs[0][1].chosen.get(target.id, target.address)
+            yield _failed_connection(target, _plain(address), pairs[0][0], _names(site for _, site in pairs))
 
 
 def _missing_routes(sites: Sequence[Site], pairs: set[tuple[str, str]]) -> Iterator[Finding]:
@@ -197,8 +225,8 @@ def _missing_routes(sites: Sequence[Site], pairs: set[tuple[str, str]]) -> Itera
         pairs = {pair for pair in pairs if outside.id not in pair}
 
 
-def _failed_connection(target: Site, failure: Failure, sources: str) -> Finding:
-    name, host, address, member = target.name, target.host, _plain(target.address), target.member
+def _failed_connection(target: Site, address: str, failure: Failure, sources: str) -> Finding:
+    name, host, member = target.name, target.host, target.member
     place, _, port = address.rpartition(":")
     other_address = f"start {name} with an address of {host} that all hosts reach: --bind or --advertise"
     if failure.port is Port.VALUES:
@@ -208,10 +236,14 @@ def _failed_connection(target: Site, failure: Failure, sources: str) -> Finding:
             f"let the hosts of the mesh connect to all TCP ports of {host}, because this port changes",
         )
     if failure.port is Port.REPLICA and member and member.replica:
+        place = _plain(member.address).rpartition(":")[0]
+        only = (
+            f"; a replica has only this address, so --bind {name} to a network of all hosts" if target.further else ""
+        )
         return Finding(
             "replica_port_closed",
             f"{sources} cannot reach the replica of the store at {place}:{member.replica.port} ({failure.detail})",
-            f"open TCP port {member.replica.port} of {host} for the hosts of the mesh",
+            f"open TCP port {member.replica.port} of {host} for the hosts of the mesh{only}",
         )
     if failure.cause is Cause.UNKNOWN_NAME:
         return Finding("unknown_name", f"{name} announces {place}, a name that {sources} cannot resolve", other_address)
@@ -224,12 +256,14 @@ def _failed_connection(target: Site, failure: Failure, sources: str) -> Finding:
             f"{name} accepts connections at {address}, but does not answer {sources}",
             f"continue or restart process {member.pid} on {host}, which is suspended or overloaded",
         )
-    text = f"{sources} cannot reach {name} at {address} ({failure.detail or 'no answer'})"
+    tried = " or ".join(map(_plain, (target.address, *target.further)))
+    kept = address if not target.further else f"[::]:{port}" if "[" in address else f"0.0.0.0:{port}"
+    text = f"{sources} cannot reach {name} at {tried} ({failure.detail or 'no answer'})"
     if member is None:
         return Finding("port_closed", text, f"let the other hosts connect to the TCP ports of {host}")
     if target.facts and not target.facts.has_address:
         return Finding("wrong_address", f"{text}, which is no address of {host}", other_address)
-    remedy = f"open TCP port {port} of {host} for the hosts of the mesh, and keep it with --bind {address}"
+    remedy = f"open TCP port {port} of {host} for the hosts of the mesh, and keep it with --bind {kept}"
     if member.status is Status.DEAD and not target.version:
         return Finding("dead_node", f"{text}, and the mesh takes it for dead", f"start it again; if it runs, {remedy}")
     return Finding("port_closed", text, remedy)

@@ -250,8 +250,13 @@ class KeeperLoop(EngineHost):
         if now >= self._poll_at:
             self._poll_at = now + _POLL_S
             self._keys.poll()
-            if (address := self._transport.follow_address()) != self._membership.me.address:
-                self._perform(self._membership.update_self(now, address=address))
+            me, address, further = (
+                self._membership.me,
+                self._transport.follow_address(),
+                self._transport.further_hosts(),
+            )
+            if (address, further) != (me.address, me.further_hosts):
+                self._perform(self._membership.update_self(now, address=address, further_hosts=further))
             self.port.close_idle()
             self._run_requests.repeat()
             self.saver.save_if_due(now, now_ms() // 1000)
@@ -293,7 +298,7 @@ class KeeperLoop(EngineHost):
                     self._transport.forget(peer)
                 case Emit(event=event):
                     if isinstance(event, MemberJoined | MemberUpdated):
-                        self._transport.introduce(event.member.id, event.member.address)
+                        self._transport.introduce(event.member.id, *event.member.addresses)
                     if isinstance(event, MemberJoined | MemberUpdated | MemberDied | MemberLeft):
                         self._is_view_stale = True
                         self.wake()

@@ -167,25 +167,21 @@ def planned_commands(config: Config, request: Request) -> list[str]:
     """What `start_hosts` would run. This asks no host, so what only a host knows is in capitals."""
     mesh = config.settings.mesh.name
     seeds = sorted((entry.address for entry in runtime_folder(mesh, os.environ).peers()), key=is_loopback)
-    toward_hosts = ("--bind", "ADDRESS-HERE") if request.hosts and not config.settings.mesh.bind else ()
-    words = request.local_words if "--bind" in request.local_words else (*toward_hosts, *request.local_words)
-    commands = [] if seeds else [shlex.join(local_command(config, words))]
+    commands = [] if seeds else [shlex.join(local_command(config, request.local_words))]
     for host in request.hosts:
         folder = f"STATE-FOLDER/up/nodes/{quote(host, safe='')}"
         python = environment.python_in(folder) if request.installs else request.python or sys.executable
         if request.installs:
             install = ["uv", "pip", "install", "--python", python, "--no-deps", *packages.requirements()]
             commands.append(shlex.join(["ssh", host, shlex.join(install)]))
-        seed = seeds[0] if seeds else "ADDRESS-HERE:PORT"
-        command = _node_command(python, mesh, request, host, seed, "ADDRESS-THERE", folder)
+        places = ["--bind", "ADDRESS-THERE", "--join", seeds[0] if seeds else "ADDRESS-HERE:PORT"]
+        command = _node_command(python, mesh, request, host, places, folder)
         commands.append(shlex.join(["ssh", host, shlex.join(command)]))
     return commands
 
 
-def _node_command(python: str, mesh: str, request: Request, host: str, seed: str, bind: str, folder: str) -> list[str]:
+def _node_command(python: str, mesh: str, request: Request, host: str, places: Sequence[str], folder: str) -> list[str]:
     command = [python, "-P", "-m", "meshflow", "node", "--mesh", mesh, "--name", request.name_on(host)]
-    # Hosts may share a settings file that has the address of another.
-    places = ["--bind", bind, "--advertise", parse_address(bind, 0).host, "--join", seed]
     return [*command, *places, "--key-file", f"{folder}/mesh.key", *request.words]
 
 
@@ -233,12 +229,12 @@ class _Host:
         """
         if nodes := self._nodes or self._running_nodes():  # It may be this host.
             return HostNode(self._member_among(nodes, local), is_new=False)
-        bind = self._bind(local)
+        places = self._places(local)
         note = host_note(self._mesh, self._name)
         node_process.create(str(note.parent))
         note.write_text(self._python or self._request.python)
         try:
-            return HostNode(self._await_member(self._start_node(local, bind), local), is_new=True)
+            return HostNode(self._await_member(self._start_node(local, places), local), is_new=True)
         except MeshflowError:
             with suppress(SshError):
                 self._session.call(node_process.stop, self._folder)
@@ -247,6 +243,11 @@ class _Host:
             raise
 
     def _member_among(self, addresses: Sequence[str], local: LocalNode) -> Member:
+        here = status_at(self._config, local.member.address)
+        for member in here.members if here else ():
+            is_ready = member.status is Status.ALIVE and not member.is_draining
+            if is_ready and member.further_hosts and member.address in addresses:  # That may be in another network.
+                return member
         is_here = is_loopback(local.member.address)
         for address in (each for each in addresses if is_here or not is_loopback(each)):
             if status_at(self._config, address) is not None:
@@ -256,22 +257,27 @@ class _Host:
             f"{self._mesh!r}; end that node (meshflow down {self._name}, if up has started it), or use another --mesh"
         )
 
-    def _bind(self, local: LocalNode) -> str:
-        seed = parse_address(local.member.address)
+    def _places(self, local: LocalNode) -> list[str]:
+        """The options that say where its node listens, and which address it joins."""
+        seed, further = parse_address(local.member.address), local.member.further_hosts
         if not is_loopback(str(seed)):
-            host = self._session.call(node_process.route_to, seed.host, seed.port)
+            reached, host = self._session.call(node_process.route_to, [seed.host, *further], seed.port)
+            seed = Address(reached, seed.port)
         elif not is_loopback(host := self.address or seed.host):
             raise loopback_refusal(host)
-        return str(Address(host, 0 if host == seed.host else local.fixed_port))
+        own = Address(host, 0 if host == seed.host else local.fixed_port)
+        if further:  # With several networks, the hosts may reach each other by another one than they reach this host.
+            own = Address("::" if own.is_ipv6 else "0.0.0.0", own.port)
+        return ["--bind", str(own), "--join", str(seed)]
 
-    def _start_node(self, local: LocalNode, bind: str) -> str:
+    def _start_node(self, local: LocalNode, places: Sequence[str]) -> str:
         python, request = self._python or self._install(), self._request
         if self._session.call(node_process.kills_at_logout):
             self._notify(
                 f"warning: {self._name} ends the processes of users who log out (KillUserProcesses), so its node may "
                 "end with this command; run it there as a service: meshflow deploy systemd"
             )
-        command = _node_command(python, self._mesh, request, self._name, local.member.address, bind, self._folder)
+        command = _node_command(python, self._mesh, request, self._name, places, self._folder)
         variables, keys = _shared_settings(self._config, request.local_words), local.key_file.read_text("utf-8")
         note = {"options": [*request.words], "origin": socket.gethostname()}
         return self._session.call(node_process.start, self._folder, self._mesh, command, variables, keys, note)
@@ -314,4 +320,5 @@ def _shared_settings(config: Config, local_words: Sequence[str]) -> dict[str, st
         "MESHFLOW_MESH__PRESET": settings.mesh.preset,
         "MESHFLOW_LIMITS__MAX_MESSAGE_BYTES": str(settings.limits.max_message_bytes),
     }
-    return {name: value for name, value in variables.items() if value}
+    # Hosts may share a settings file that has the address of another.
+    return {name: value for name, value in variables.items() if value} | {"MESHFLOW_MESH__ADVERTISE": ""}

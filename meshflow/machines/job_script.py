@@ -18,7 +18,7 @@ from meshflow.protocol.pools import Pool
 from meshflow.protocol.resources import CPUS, GPUS, MEMORY, amounts_of
 from meshflow.system.durable_files import replace_file
 
-_MAX_ADDRESSES = 8
+_MAX_NODES = 8
 
 _LAST_LINES, _LAST_CHARS = 8, 1500
 _READ_BYTES = 64 * 1024
@@ -75,10 +75,11 @@ def job_script(pool: Pool, name: str) -> str:
 def addresses_line(submitter: Member, living: Sequence[Member]) -> str:
     """Where the nodes of jobs listen, and which nodes they join."""
     own = parse_address(submitter.address)
-    others = [parse_address(each.address) for each in living if each.may_own and each.id != submitter.id]
-    joined = [own, *sorted((each for each in others if _is_loopback(each) == _is_loopback(own)), key=str)]
+    others = [each for each in living if each.may_own and each.id != submitter.id]
+    others = [each for each in others if _is_loopback(parse_address(each.address)) == _is_loopback(own)]
+    joined = [submitter, *sorted(others, key=lambda each: each.address)][:_MAX_NODES]
     bind = own.host if _is_loopback(own) else "::" if own.is_ipv6 else "0.0.0.0"
-    return f"{bind} {','.join(map(str, joined[:_MAX_ADDRESSES]))}\n"
+    return f"{bind} {','.join(dict.fromkeys(address for each in joined for address in each.addresses))}\n"
 
 
 def _is_loopback(address: Address) -> bool:

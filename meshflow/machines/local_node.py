@@ -69,7 +69,13 @@ def local_command(config: Config, words: Sequence[str] = (), toward: str = "") -
     command += ["--config", str(config.path.absolute())] if config.path else []
     command += ["--key-file", config.settings.mesh.key_file] if config.settings.mesh.key_file else []
     command += [] if config.settings.node.name or "--name" in words else ["--name", socket.gethostname()]
-    return [*command, *([] if "--bind" in words else ["--bind", config.settings.mesh.bind or _bind(toward)]), *words]
+    return [*command, *([] if "--bind" in words else _place(config.settings.mesh.bind, toward)), *words]
+
+
+def _place(bind: str, toward: str) -> list[str]:
+    if bind or not toward or is_loopback(toward):
+        return ["--bind", bind or toward or _ANY]
+    return ["--bind", "::" if parse_address(toward, 0).is_ipv6 else _ANY, "--toward", toward]
 
 
 def _bind(toward: str) -> str:
@@ -82,7 +88,8 @@ def _bind(toward: str) -> str:
 def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "") -> LocalNode:
     """A node of this host that other hosts can reach. If there is none, one is started, and stays when this process
     ends. `words` are its options; empty: those of the one that has died. `toward` is the numeric address of a host that
-    will join. The node listens on the interface that leads there; without it, on all.
+    will join. The node listens on all interfaces, and the one that leads there has its main address, which is all that
+    replicas and nodes of version 0.1.0 use.
 
     Raises:
         UsageError: the nodes of this host listen only on loopback, and nobody has asked for this.

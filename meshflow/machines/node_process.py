@@ -16,13 +16,14 @@ import getpass
 import json
 import os
 import re
+import selectors
 import shutil
 import signal
 import socket
 import subprocess
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -79,20 +80,37 @@ def ssh_address() -> str:
     return "" if "%" in address else address
 
 
-def route_to(host: str, port: int) -> str:
-    """The address of this host in a connection to this port.
+def route_to(hosts: list[str], port: int) -> tuple[str, str]:
+    """The first of these addresses of one node that accepts a connection to its port, and the address of this host in
+    that connection. Further ones that this host has too lead nowhere.
 
     Raises:
         RuntimeError: there is no such connection.
     """
-    try:
-        with socket.create_connection((host, port), _CONNECT_S) as connection:
-            return str(connection.getsockname()[0])
-    except OSError as problem:
-        raise RuntimeError(
-            f"it cannot reach the node at {host}, port {port} ({problem.strerror or problem}); with a firewall, open a "
-            "port on all hosts, and name it: --bind ADDRESS:PORT"
-        ) from None
+    reasons = dict.fromkeys((host for host in hosts if host == hosts[0] or not _is_own(host)), "timed out")
+    give_up_at = time.monotonic() + _CONNECT_S
+    with ExitStack() as opened, selectors.DefaultSelector() as pending:
+        for host in reasons:
+            try:
+                family, *_, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+                connection = opened.enter_context(socket.socket(family))
+                connection.setblocking(False)
+                with suppress(BlockingIOError):
+                    connection.connect(place)
+                pending.register(connection, selectors.EVENT_WRITE, (hosts.index(host), host, connection))
+            except OSError as problem:
+                reasons[host] = problem.strerror or str(problem)
+        while pending.get_map() and time.monotonic() < give_up_at:
+            for _, host, connection in sorted(key.data for key, _ in pending.select(give_up_at - time.monotonic())):
+                error = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                if not error:
+                    return host, str(connection.getsockname()[0])
+                reasons[host] = os.strerror(error)
+                pending.unregister(connection)
+    raise RuntimeError(
+        f"it cannot reach the node at {' or '.join(reasons)}, port {port} ({', '.join(reasons.values())}); with a "
+        "firewall, open a port on all hosts, and name it: --bind ADDRESS:PORT"
+    )
 
 
 def start(

@@ -4,7 +4,7 @@
     client_connection.py  ClientConnection, the side of a client: one connection to one node
     store_calls.py        StoreCalls, requests to the store of a node over a ClientConnection
     connections.py        the outgoing connections of a node, one for each peer
-    dealers.py            finds out which of several keys the other side uses
+    dealers.py            finds out which of several keys and addresses lead to the other side
     listener.py           the port, and the key that it accepts
     connection_limit.py   limits the number of incoming connections
     routes.py             which connection to the ROUTER each message came from

@@ -5,16 +5,19 @@ checked by `parse_address` too, because ZeroMQ has other transports (inproc, ipc
 be able to use these.
 """
 
+import array
 import ipaddress
 import re
 import socket
 import struct
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
 from meshflow.errors import UsageError
+from meshflow.protocol.member import MAX_FURTHER_HOSTS
 from meshflow.protocol.structs import Struct
 
 _FORM = re.compile(r"(?:tcp://)?(?:\[([0-9A-Fa-f:.]{2,45})\]|([A-Za-z0-9][A-Za-z0-9_.-]{0,252}))(?::([0-9]{1,5}))?")
@@ -24,10 +27,12 @@ _DOCUMENTATION_HOSTS = ("192.0.2.1", "2001:db8::1")
 """Addresses that are reserved for documentation (RFC 5737, RFC 3849). No host has them, so the route to them is the
 default route."""
 
-_SIOCGIFADDR = 0x8915
-"""Linux: the IPv4 address of an interface (netdevice(7))."""
-_IFREQ_BYTES = 40
-_IFREQ_ADDRESS = slice(20, 24)
+_SIOCGIFCONF, _SIOCGIFFLAGS = 0x8912, 0x8913
+"""Linux: the IPv4 addresses of all interfaces, and the state of one (netdevice(7))."""
+_IFF_LOOPBACK, _IFF_RUNNING = 0x8, 0x40
+_IFREQ = struct.Struct("16s4x4s16x" if struct.calcsize("P") == 8 else "16s4x4s8x")
+"""The name of an interface, and an address."""
+_MAX_INTERFACES = 1024
 
 
 class BadAddress(UsageError):
@@ -161,6 +166,33 @@ def advertised_address(bound: Address, seeds: Sequence[Address] = ()) -> Address
     raise NoAddress(f"a node bound to '{bound}' has no address for others: only loopback is up; name one to advertise")
 
 
+def further_hosts(main: Address, announced: Sequence[str] = ()) -> tuple[str, ...]:
+    """The other addresses at which other hosts may reach a node that listens on all interfaces, and announces `main`.
+    Those that are valid only on one link are left out. So are interfaces without a link, unless they were `announced`
+    before, because peers need them when the link is back."""
+    family = socket.AF_INET6 if main.is_ipv6 else socket.AF_INET
+    usable = {*_interface_hosts(family, only_connected=True), *announced} - {main.host}
+    hosts = (host for host in _interface_hosts(family) if host in usable and not host.startswith(("127.", "169.254.")))
+    return tuple(dict.fromkeys(hosts))[:MAX_FURTHER_HOSTS]
+
+
+def addresses_to_try(addresses: Sequence[str]) -> list[Address]:
+    """The main address of a node, and those of its further ones that are numeric and lead away from this host. Many
+    hosts have the same address on a bridge for containers, and a node of this host is reached at its main address.
+
+    Raises:
+        BadAddress: the main one is not an address.
+    """
+    found = [parse_address(addresses[0])]
+    own = {*_interface_hosts(socket.AF_INET), *_interface_hosts(socket.AF_INET6)} if addresses[1:] else ()
+    for text in addresses[1:]:
+        with suppress(BadAddress, ValueError):  # It comes from a peer. A name would need a DNS query.
+            address = parse_address(text)
+            if address.is_loopback or not (address.is_any or address.host in own):
+                found.append(address)
+    return list(dict.fromkeys(found))
+
+
 def _outgoing_hosts(targets: Iterable[str], family: socket.AddressFamily) -> Iterator[str]:
     for target in targets:
         try:
@@ -172,22 +204,26 @@ def _outgoing_hosts(targets: Iterable[str], family: socket.AddressFamily) -> Ite
             continue
 
 
-def _interface_hosts(family: socket.AddressFamily) -> Iterator[str]:
-    """The addresses of all interfaces, for networks without a default route, such as those of instruments. Only Linux
-    provides them; on other systems the result is empty."""
-    if family != socket.AF_INET:
-        with suppress(OSError):
-            yield from _ipv6_hosts(Path("/proc/net/if_inet6").read_text("ascii"))
+def _interface_hosts(family: socket.AddressFamily, *, only_connected: bool = False) -> Iterator[str]:
+    """The addresses of all interfaces, or of those with a link to a network. Only Linux provides them; on other systems
+    the result is empty."""
+    if sys.platform != "linux":
         return
     import fcntl  # This module does not exist on every platform.
 
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            try:
-                request = struct.pack(f"{_IFREQ_BYTES}s", name.encode())
-                yield socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, request)[_IFREQ_ADDRESS])
-            except OSError:
-                continue
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        if family != socket.AF_INET:
+            yield from _ipv6_hosts(Path("/proc/net/if_inet6").read_text("ascii"))
+            return
+        table = array.array("B", bytes(_MAX_INTERFACES * _IFREQ.size))
+        request = struct.pack("iP", len(table), table.buffer_info()[0])
+        size, _ = struct.unpack("iP", fcntl.ioctl(probe, _SIOCGIFCONF, request))
+        for name, host in _IFREQ.iter_unpack(table[:size]):
+            flags = _IFF_RUNNING
+            if only_connected:
+                (flags,) = struct.unpack_from("16xH", fcntl.ioctl(probe, _SIOCGIFFLAGS, _IFREQ.pack(name, b"")))
+            if flags & _IFF_RUNNING and not flags & _IFF_LOOPBACK:
+                yield socket.inet_ntoa(host)
 
 
 def _ipv6_hosts(interfaces: str) -> Iterator[str]:

@@ -1,8 +1,8 @@
 """The client's side: one connection to one node, for a caller that may wait.
 
 It reports at once if there is no node, or if the node uses another key. After a failure, a ClientConnection cannot be
-used again. To try again, or to use another node, open a new ClientConnection. With several keys, all are tried at the
-same time (`dealers.py`).
+used again. To try again, or to use another node, open a new ClientConnection. With several keys or addresses, all are
+tried at the same time (`dealers.py`).
 """
 
 import math
@@ -16,13 +16,14 @@ from itertools import count
 import zmq
 
 from meshflow.ids import NodeId
-from meshflow.network.address import parse_address
+from meshflow.network.address import addresses_to_try
 from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import MessageTooLarge, OutOfSockets, Unreachable
 from meshflow.network.routes import routing_id
 from meshflow.network.sockets import Context, open_context
+from meshflow.protocol.member import Destination, Endpoints
 from meshflow.protocol.messages import Message
 from meshflow.protocol.wire import decode_message, encode_message
 
@@ -71,7 +72,7 @@ class ClientConnection:
         self,
         me: NodeId,
         key: MeshKey,
-        address: str,
+        address: Destination,
         settings: TransportSettings | None = None,
         *,
         others: Sequence[MeshKey] = (),
@@ -82,24 +83,32 @@ class ClientConnection:
             OutOfSockets: the process has too many open sockets.
         """
         self.me = me
-        self.address = address
+        self.destination = address
         self._settings = settings or TransportSettings()
-        to = parse_address(address)
+        ends = address if isinstance(address, Endpoints) else Endpoints(None, (address,))
+        addresses = addresses_to_try(ends.addresses)
         self._problem: Unreachable | None = None
         self._waiting: list[bytes] = []
-        """The messages that wait until the key of the node is known."""
+        """The messages that wait until the key and the address of the node are known."""
         self._is_closed = False
-        names = (routing_id(me, number, None) for number in count(1))
+        names = (routing_id(me, number, ends.node) for number in count(1))
         context = _CONTEXT.acquire(self._settings)
         try:
-            self._dealers = open_dealers(context, (key, *others), self._settings, names, to)
+            self._dealers = open_dealers(
+                context, (key, *others), self._settings, names, addresses, is_for_any_node=ends.node is None
+            )
         except zmq.ZMQError as problem:
             _CONTEXT.release()
-            raise OutOfSockets(address, str(problem)) from None
+            raise OutOfSockets(str(address), str(problem)) from None
         self._poller = zmq.Poller()
         for dealer in self._dealers:
             self._poller.register(dealer.socket, zmq.POLLIN)
             self._poller.register(dealer.monitor.socket, zmq.POLLIN)
+
+    @property
+    def address(self) -> str:
+        """The address in use, as soon as the node has answered."""
+        return str(self._dealers[0].address)
 
     def send(self, message: Message) -> None:
         """Send a message. Before the connection is open, the message waits. Only an answer shows that it has arrived.
@@ -146,12 +155,12 @@ class ClientConnection:
     def _diagnose(self) -> Unreachable | None:
         for dealer in list(self._dealers):
             while dealer in self._dealers and (event := dealer.monitor.read()):
-                problem = dealer.diagnosis.feed(*event, time.monotonic())
+                problem = dealer.feed(*event)
                 if problem is not None and len(self._dealers) == 1:
                     return problem
                 if problem is not None:
                     self._keep_only([other for other in self._dealers if other is not dealer])
-                elif dealer.diagnosis.is_ready:
+                elif dealer.is_usable:
                     self._keep_only([dealer])
         return None
 
@@ -168,13 +177,14 @@ class ClientConnection:
                 self._send(data)
 
     def _read(self) -> bytes | None:
-        if len(self._dealers) > 1:
-            return None  # No request was sent yet.
-        try:
-            frames = self._dealers[0].socket.recv_multipart(zmq.NOBLOCK)
-        except zmq.Again:
-            return None
-        return frames[-1] if len(frames) == _ANSWER_FRAMES else b""
+        for dealer in self._dealers:
+            with suppress(zmq.Again):
+                frames = dealer.socket.recv_multipart(zmq.NOBLOCK)
+                if not dealer.take_greeting(frames):
+                    return frames[-1] if len(frames) == _ANSWER_FRAMES else b""
+                self._keep_only([dealer])
+                return self._read()
+        return None
 
     def close(self) -> None:
         """Close the connection. The last ClientConnection of a process waits for at most `linger_s` until all messages

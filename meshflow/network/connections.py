@@ -3,8 +3,9 @@
 A connection belongs to one peer (see the routing id in the docstring of the package), and is closed when the peer is
 gone. For a seed, whose id is not known yet, the connection belongs to its address, and accepts any node there.
 
-If there are several keys, a connection tries all of them until one succeeds (`dealers.py`), and messages wait here
-meanwhile. If the connection breaks, the peer may have changed its key, so all keys are tried again.
+If there are several keys or addresses, a connection tries all of them until one succeeds (`dealers.py`), and messages
+wait here meanwhile. If the connection breaks, the peer may have changed its key or its networks, so all are tried
+again. A failure at one address means nothing as long as another may still succeed.
 """
 
 import time
@@ -16,7 +17,7 @@ from itertools import count
 import zmq
 
 from meshflow.ids import NodeId
-from meshflow.network.address import BadAddress, parse_address
+from meshflow.network.address import Address, BadAddress, addresses_to_try
 from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
@@ -40,6 +41,14 @@ SWEEPS = 6
 """The number of checks for idle connections within `idle_s`. With several checks, useless connections can be closed
 earlier."""
 
+_SEED_PATIENCE_S = 1.0
+"""For this time, one of several seeds is not reported as missing. They may be the addresses of one node, which joins
+through another of them."""
+
+_PRECEDENCE: dict[type, int] = {Silent: 1, WrongKey: 2}
+"""Which problem counts if all addresses have failed. A node that is suspended or has another key must not seem to be
+gone because one of its addresses is useless."""
+
 
 class Target(Struct):
     """The other end of a connection."""
@@ -52,6 +61,7 @@ class Target(Struct):
 class _Connection(Struct, frozen=False):
     target: Target
     dealers: list[Dealer]
+    opened_at: float
     urgent: deque[bytes] = field(default_factory=deque)
     """The messages that were sent while the connection had several dealers."""
     waiting: deque[bytes] = field(default_factory=deque)
@@ -69,6 +79,10 @@ class _Connection(Struct, frozen=False):
     @property
     def is_settled(self) -> bool:
         return len(self.dealers) == 1
+
+    @property
+    def has_several_addresses(self) -> bool:
+        return self.dealers[0].address != self.dealers[-1].address
 
 
 class Connections:
@@ -96,12 +110,39 @@ class Connections:
         self._on_frames = on_frames
         """Called with the frames of each answer from a peer's ROUTER over one of these connections."""
         self._open: dict[Target, _Connection] = {}
+        self._further: dict[NodeId, tuple[str, ...]] = {}
+        """The further addresses of the peers that have some."""
         self._numbers = count(1)
         self._disconnected: dict[NodeId, None] = {}
         self._has_broken_any = False
         self._unsettled: dict[Target, None] = {}
         """The connections with a dealer that has connected or broken since the last `settle`."""
         self._is_held = False
+
+    def set_further(self, target: Target, further: tuple[str, ...]) -> None:
+        """Try these addresses of a peer too. A connection that works is kept, unless its address is gone. Without any,
+        the earlier ones stay, because nodes of version 0.1.0 pass on records without them."""
+        assert target.peer is not None
+        before = self._further.get(target.peer, ())
+        if not further or further == before:
+            return
+        self._further[target.peer] = further
+        in_use = self.address_in_use(target)
+        if target in self._open and (in_use is None or (str(in_use) in before and str(in_use) not in further)):
+            self._reconnect(self._open[target])
+
+    def address_in_use(self, target: Target) -> Address | None:
+        """The address at which the open connection has reached its target; None: there is none at the moment."""
+        connection = self._open.get(target)
+        dealers = connection.dealers if connection is not None else []
+        return next((dealer.address for dealer in dealers if dealer.is_usable), None)
+
+    def forget(self, target: Target) -> None:
+        """Close the connection to a peer that is gone."""
+        self.close(target)
+        for address in self._further.pop(target.peer, ()) if target.peer else ():
+            # A dead peer is contacted at each. That it does not answer is reported for its main address only.
+            self._problems.ignore(address, NobodyThere, Silent)
 
     def hold(self) -> None:
         """Keep back messages that can wait, until `release`."""
@@ -142,7 +183,7 @@ class Connections:
             connection = self._open.get(target)
             if connection is None:
                 continue
-            ready = [dealer for dealer in connection.dealers if dealer.diagnosis.is_ready]
+            ready = [dealer for dealer in connection.dealers if dealer.is_usable]
             if ready:
                 self._keep_only(connection, ready[0])
             elif connection.is_settled:
@@ -185,7 +226,7 @@ class Connections:
         if self._enqueue(connection, data, is_urgent):
             connection.accepted_count += 1
             return True
-        if not all(dealer.diagnosis.has_given_up for dealer in connection.dealers):
+        if not self._is_stuck(connection):
             # With fewer messages, the program at the address is not a node, which will soon be reported.
             if connection.accepted_count >= self._settings.max_queued_messages:
                 self._note_full(target)
@@ -196,10 +237,19 @@ class Connections:
         fresh = self._open.get(target)
         return fresh is not None and self._enqueue(fresh, data, is_urgent)
 
+    def _is_stuck(self, connection: _Connection) -> bool:
+        """Whether the dealer that could succeed may have stopped trying. With several addresses, that may be any of
+        them, so the others first get the time for a handshake."""
+        have_given_up = [dealer.diagnosis.has_given_up for dealer in connection.dealers]
+        is_late = connection.has_several_addresses and (
+            time.monotonic() - connection.opened_at > self._settings.handshake_s
+        )
+        return any(have_given_up) if is_late else all(have_given_up)
+
     def _enqueue(self, connection: _Connection, data: bytes, is_urgent: bool) -> bool:
         if connection.is_settled and (is_urgent or not self._is_held):
             return self._try_send(connection.dealers[0], data)
-        if all(dealer.diagnosis.has_given_up for dealer in connection.dealers):
+        if self._is_stuck(connection):
             return False
         queue = connection.urgent if is_urgent else connection.waiting
         if len(queue) >= self._settings.max_queued_messages:
@@ -221,16 +271,19 @@ class Connections:
 
     def _connect(self, target: Target) -> _Connection | None:
         names = (routing_id(self._me, number, target.peer) for number in self._numbers)
+        further = self._further.get(target.peer, ()) if target.peer else ()
         try:
-            address = parse_address(self._route(target.address))
-            dealers = open_dealers(self._context, self._keys, self._settings, names, address)
+            addresses = addresses_to_try([self._route(each) for each in (target.address, *further)])
+            dealers = open_dealers(
+                self._context, self._keys, self._settings, names, addresses, is_for_any_node=target.peer is None
+            )
         except BadAddress as problem:
             self._problems.note(target.address, problem)
             return None
         except zmq.ZMQError as problem:
             self._problems.note(str(target.peer or target.address), OutOfSockets(target.address, str(problem)))
             return None
-        connection = self._open[target] = _Connection(target, dealers)
+        connection = self._open[target] = _Connection(target, dealers, time.monotonic())
         for dealer in dealers:
             self._wakeups.add(dealer.socket, partial(self._drain, connection, dealer))
             self._wakeups.add(dealer.monitor.socket, partial(self._drain_monitor, connection, dealer))
@@ -243,7 +296,11 @@ class Connections:
             except zmq.Again:
                 return done
             connection.unused_sweeps = 0
-            self._on_frames(frames)
+            if not dealer.take_greeting(frames):
+                self._on_frames(frames)
+            elif dealer.is_usable:
+                connection.is_down = False
+                self._unsettled[connection.target] = None
         return limit
 
     def _drain_monitor(self, connection: _Connection, dealer: Dealer, limit: int) -> int:
@@ -251,31 +308,41 @@ class Connections:
             event = dealer.monitor.read()
             if event is None:
                 return done
-            was_ready = dealer.diagnosis.is_ready
-            problem = dealer.diagnosis.feed(*event, time.monotonic())
+            was_usable = dealer.is_usable
+            problem = dealer.feed(*event)
+            if dealer.must_greet:
+                self._wakeups.touch(dealer.socket)
             if problem is not None:
                 self._report(connection, dealer, problem)
-            elif dealer.diagnosis.is_ready:
+            elif dealer.is_usable:
                 connection.has_no_listener = False
                 connection.is_down = False
-            if was_ready and not dealer.diagnosis.is_ready:
+            if was_usable and not dealer.is_usable:
                 connection.has_broken = self._has_broken_any = True
-            if dealer.diagnosis.is_ready != was_ready and (len(self._keys) > 1 or not connection.is_settled):
+            has_choice = len(self._keys) > 1 or not connection.is_settled or connection.target.peer in self._further
+            if dealer.is_usable != was_usable and has_choice:
                 self._unsettled[connection.target] = None
         return limit
 
     def _report(self, connection: _Connection, dealer: Dealer, problem: Unreachable) -> None:
         address, peer = connection.target.address, connection.target.peer
+        dealer.is_refused |= isinstance(problem, WrongKey)
+        if connection.has_several_addresses:
+            if any(each.problem is None for each in connection.dealers):
+                return
+            dealer = max(connection.dealers, key=lambda each: _PRECEDENCE.get(type(each.problem), 0))
+            problem = dealer.problem or problem
         match problem:
             case WrongKey():
-                dealer.is_refused = True
-                if all(each.is_refused for each in connection.dealers):
+                if all(each.is_refused for each in connection.dealers if each.address == dealer.address):
                     self._problems.note(address, problem)
             case NotANode():
                 self._problems.note(address, problem)
             case NobodyThere() if peer is None:
                 connection.has_no_listener = True
-                self._problems.note(address, problem)
+                is_early = time.monotonic() - connection.opened_at < _SEED_PATIENCE_S
+                if not is_early or sum(not each.peer for each in self._open) == 1:
+                    self._problems.note(address, problem)
             case ConnectionLost() if len(self._keys) > 1:
                 pass  # The connection is opened again at once, which shows whether the peer is there.
             case Silent(is_whole_host=True):
@@ -324,7 +391,12 @@ class Connections:
         """Close the connection to `target`, if there is one. Unsent messages are dropped after `linger_s`."""
         connection = self._open.pop(target, None)
         self._unsettled.pop(target, None)
-        for dealer in connection.dealers if connection is not None else ():
+        if connection is None:
+            return
+        for dealer in connection.dealers:
+            # There is no time left to choose. Such messages may arrive twice, and other nodes drop them.
+            for data in connection.urgent if linger_s and connection.has_several_addresses else ():
+                self._try_send(dealer, data)
             self._close_dealer(dealer, linger_s)
 
     def _close_dealer(self, dealer: Dealer, linger_s: float = 0.0) -> None:

@@ -157,11 +157,15 @@ class Problems:
         kind = (where, type(error))
         if kind in self._known:
             return False
-        if len(self._known) >= self._MAX_KNOWN:
-            self._known.clear()
-        self._known[kind] = None
+        self.ignore(where, type(error))
         self._new.append(Problem(where, error))
         return True
+
+    def ignore(self, where: str, *kinds: type[MeshflowError]) -> None:
+        """Treat these problems of a place as known."""
+        if len(self._known) >= self._MAX_KNOWN:
+            self._known.clear()
+        self._known.update(dict.fromkeys((where, kind) for kind in kinds))
 
     def contains(self, kind: type[MeshflowError]) -> bool:
         """Whether there was a problem of this kind at any place."""

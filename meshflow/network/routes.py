@@ -41,13 +41,17 @@ class Routes:
             self._latest[sender] = routing_id
         return sender
 
-    def _register(self, routing_id: bytes) -> NodeId | None:
+    def is_for_me(self, routing_id: bytes) -> bool:
+        """Whether the id is valid, and names this node or none."""
         found = _FORM.fullmatch(routing_id)
-        if found is None or found[2] not in (None, self._me.encode("ascii")):
+        return found is not None and found[2] in (None, self._me.encode("ascii"))
+
+    def _register(self, routing_id: bytes) -> NodeId | None:
+        if not self.is_for_me(routing_id):
             return None
         if len(self._senders) >= self._max_routes:
             self._forget_oldest()
-        sender = self._senders[routing_id] = NodeId(found[1].decode("ascii"))
+        sender = self._senders[routing_id] = NodeId(routing_id.partition(b".")[0].decode("ascii"))
         return sender
 
     def route(self, to: NodeId) -> bytes | None:

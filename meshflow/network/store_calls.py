@@ -12,6 +12,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, MessageTooLarge, Unreachable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.member import Destination
 from meshflow.protocol.structs import replace
 from meshflow.store.remote import AskTooLarge
 
@@ -35,7 +36,7 @@ class StoreCalls:
         self._mesh = mesh
         self._connection: ClientConnection | None = None
 
-    def __call__(self, holder: str, ask: StoreAsk) -> StoreAnswers:
+    def __call__(self, holder: Destination, ask: StoreAsk) -> StoreAnswers:
         """The answer of the node at the address `holder` to `ask`. Answers to earlier requests are dropped.
 
         Raises:
@@ -60,7 +61,7 @@ class StoreCalls:
         self.close()
         raise StoreUnavailable(f"no answer from '{holder}' within {self._timeout_s:g} s")
 
-    def _ask(self, holder: str, ask: StoreAsk) -> StoreAnswers | None:
+    def _ask(self, holder: Destination, ask: StoreAsk) -> StoreAnswers | None:
         connection = self._connection_to(holder)
         connection.send(replace(ask, is_borrowed=True, mesh=self._mesh))
         deadline = time.monotonic() + self._timeout_s
@@ -70,8 +71,8 @@ class StoreCalls:
                     return answers
         return None
 
-    def _connection_to(self, holder: str) -> ClientConnection:
-        if self._connection is None or self._connection.address != holder:
+    def _connection_to(self, holder: Destination) -> ClientConnection:
+        if self._connection is None or self._connection.destination != holder:
             self.close()
             key, *others = self._keys()
             self._connection = ClientConnection(new_node_id(SystemRandom()), key, holder, self._settings, others=others)

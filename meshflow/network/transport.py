@@ -22,8 +22,17 @@ import zmq
 
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId
-from meshflow.network.address import Address, BadAddress, advertised_address, current_address, parse_address, resolve
+from meshflow.network.address import (
+    Address,
+    BadAddress,
+    advertised_address,
+    current_address,
+    further_hosts,
+    parse_address,
+    resolve,
+)
 from meshflow.network.connections import SWEEPS, Connections, Target
+from meshflow.network.dealers import GREETING
 from meshflow.network.limits import TransportSettings
 from meshflow.network.listener import Listener
 from meshflow.network.mesh_key import MeshKey
@@ -76,7 +85,8 @@ class Counts(Struct, frozen=False):
 class Transport:
     """Listens on `bind` (`tcp://host:port`, port 0: any free one) as the node `me`. `advertise` is the `host` or
     `host:port` for other nodes, if it differs from `bind`. For a node that listens on all interfaces, the route
-    `toward` the seeds determines the address. The node listens with `key`. When it connects, it also tries `others`."""
+    `toward` the seeds determines the main address. The node listens with `key`. When it connects, it also tries
+    `others`."""
 
     def __init__(
         self,
@@ -129,6 +139,7 @@ class Transport:
             self.address = str(self._advertised(advertise, toward))
             """The address of this node for other nodes."""
             self._first_address = self.address
+            self._further_hosts: tuple[str, ...] = ()
             undo.pop_all()
 
     def _listen(self, at: Address, key: MeshKey) -> None:
@@ -162,6 +173,12 @@ class Transport:
                 self.address = now
                 self._connections.reconnect_all()
         return self.address
+
+    def further_hosts(self) -> tuple[str, ...]:
+        """The current `Member.further_hosts` of this node."""
+        if self._tracks_address:
+            self._further_hosts = further_hosts(parse_address(self.address), self._further_hosts)
+        return self._further_hosts
 
     # --- keys ---
 
@@ -237,6 +254,10 @@ class Transport:
         return limit
 
     def _accept_routed(self, routing_id: bytes, frames: list[bytes]) -> None:
+        if frames[0] == GREETING and self._routes.is_for_me(routing_id):
+            with suppress(zmq.ZMQError):  # The sender has chosen another connection. So this one is no route to it yet.
+                self._router.send_multipart([routing_id, self.me.encode("ascii"), GREETING], zmq.NOBLOCK)
+            return
         sender = self._routes.sender(routing_id)
         if sender is None or len(frames) != 1:
             self.counts.bad += 1
@@ -292,22 +313,30 @@ class Transport:
 
     # --- sending ---
 
-    def introduce(self, peer: NodeId, address: str) -> None:
-        """Use `address` for `peer` from now on."""
+    def introduce(self, peer: NodeId, address: str, *further: str) -> None:
+        """Use these addresses for `peer` from now on: the first at which it answers."""
         before = self._addresses.get(peer)
         if before is not None and before != address:
             self._connections.close(Target(before, peer), self._settings.linger_s)
         self._addresses[peer] = address
+        self._connections.set_further(Target(address, peer), further)
+        for seed in (Target(each, None) for each in ((address, *further) if further else ())):
+            if self._connections.address_in_use(seed) is None:  # It would soon be reported, although it is not needed.
+                self._connections.close(seed)
         if self._tracks_address:
             with suppress(BadAddress, ValueError):  # The address comes from a peer. A name would need a DNS query.
                 if not (known := parse_address(address)).is_loopback:
                     self._peer_addresses.append(known)
 
+    def address_in_use(self, peer: NodeId) -> Address | None:
+        """The address at which this node is connected to `peer`; None: it is not at the moment."""
+        return self._connections.address_in_use(Target(self._addresses.get(peer, ""), peer))
+
     def forget(self, peer: NodeId) -> None:
         """This peer is gone for good: close its connections and drop its waiting messages."""
         address = self._addresses.pop(peer, None)
         if address is not None:
-            self._connections.close(Target(address, peer))
+            self._connections.forget(Target(address, peer))
         self._routes.remove(peer)
 
     def send(self, to: NodeId, message: Message) -> bool:

@@ -314,7 +314,7 @@ class NodeLoop:
                     self._answer_task(effect)
                 case Emit(event=event):
                     if isinstance(event, MemberJoined | MemberUpdated):
-                        self.transport.introduce(event.member.id, event.member.address)
+                        self.transport.introduce(event.member.id, *event.member.addresses)
                     elif isinstance(event, RunFinished) and event.name:
                         self.on_run_end(event)
                     log_event(event, self.node.membership.me.build)

@@ -29,8 +29,8 @@ from meshflow.core.upkeep.retention import RetentionSettings
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.event_log import log_problem
-from meshflow.ids import NodeId, new_node_id
-from meshflow.network.address import parse_address, resolve
+from meshflow.ids import new_node_id
+from meshflow.network.address import addresses_to_try, parse_address, resolve
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.limits import TransportSettings
@@ -48,7 +48,7 @@ from meshflow.node.store_locator import StoreLocator, StoreOptions
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Destination, Endpoints, Member
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
@@ -115,6 +115,8 @@ class NodeOptions(Struct):
     """`host` or `host:port`; empty: loopback, which other hosts cannot reach."""
     advertise: str | None = None
     """The host that other nodes are told; None: the host in `bind`."""
+    toward: str = ""
+    """The numeric address of a host that will join. On all interfaces, the main address is the one that leads there."""
     join: tuple[str, ...] = ()
     key_file: str | None = None
     """The path of the key file; None: the key of this host's mesh."""
@@ -220,9 +222,11 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
-    transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
+    toward = [str(parse_address(options.toward, 0)), *seeds] if options.toward else seeds
+    toward = toward and [*map(str, addresses_to_try(toward))]
+    transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=toward, others=others)
     resources = share.capacity.text(options.slots, loop.time())
-    member = _member(options, me, transport.address, resources)
+    member = _member(options, transport, resources)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
@@ -315,10 +319,11 @@ def _store_locator(options: NodeOptions, ring: KeyRing) -> StoreLocator:
     )
 
 
-def _member(options: NodeOptions, me: NodeId, address: str, resources: str) -> Member:
+def _member(options: NodeOptions, transport: Transport, resources: str) -> Member:
     return Member(
-        id=me,
-        address=address,
+        id=transport.me,
+        address=transport.address,
+        further_hosts=transport.further_hosts(),
         name=options.name,
         host=socket.gethostname(),
         pid=os.getpid(),
@@ -346,18 +351,23 @@ def _follow_host(shell: NodeLoop, locator: StoreLocator, moved: asyncio.Event) -
     if address != me.address:
         shell.node.membership.move(address, asyncio.get_running_loop().time())
         moved.set()
-    fields = locator.member_fields() | {"host": host}
+    fields = locator.member_fields() | {"host": host, "further_hosts": shell.transport.further_hosts()}
     if address != me.address or replace(me, **fields) != me:
         shell.update_self(**fields)
 
 
-def _holders(node: Node, join: Sequence[str]) -> list[str]:
+def _holders(node: Node, join: Sequence[str]) -> list[Destination]:
     """The addresses at which the store of the mesh may be reached: those of members that have it, or else the seeds of
     this node. Members without the store are left out. Otherwise, while the node with the store is away, such nodes
     would send each other requests in circles."""
-    holders = [member.address for member in node.membership.alive() if member.has_store]
-    borrowers = [member.address for member in node.membership.members.values() if not member.has_store]
-    return holders or [seed for seed in map(str, map(parse_address, join)) if seed not in borrowers]
+    if holders := [member.destination for member in node.membership.alive() if member.has_store]:
+        return holders
+    borrowers = {
+        each for member in node.membership.members.values() if not member.has_store for each in member.addresses
+    }
+    seeds = tuple(seed for seed in map(str, map(parse_address, join)) if seed not in borrowers)
+    # The first that answers comes first, because each address that drops packets would take seconds.
+    return [Endpoints(None, seeds), *seeds] if len(seeds) > 1 else [*seeds]
 
 
 async def _stay_registered(folder: RuntimeFolder, node: Node, moved: asyncio.Event, key_file: str | None) -> None:

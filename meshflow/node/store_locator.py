@@ -214,7 +214,9 @@ class StoreLocator:
 
     def _addresses(self, members: Sequence[Member]) -> tuple[str, ...]:
         if not self._location.replica_set:
-            return tuple(sorted(each.address for each in members if each.has_store and self.is_borrowing))
+            return tuple(
+                sorted({at for each in members if each.has_store and self.is_borrowing for at in each.addresses})
+            )
         offers = rules.candidates(members, self._location.name)
         known = {each.id: each.address for each in self._manager.replicas} if self._manager is not None else {}
         ids = {*known, *(each for offer in offers for each in offer.admitted)}

@@ -1,6 +1,6 @@
 """Messages between the owner of a dag run and the nodes that have its large values (`inventory.py`)."""
 
-from meshflow.ids import RunId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.structs import Struct
 
 
@@ -40,6 +40,8 @@ class AskBlob(Struct, tag=33):
     is_offered: bool = False
     """Whether the sender has the blob, and cannot save it in the store itself. The receiver must first fetch it from
     the sender."""
+    holder: NodeId = NO_NODE
+    """The node that has the blob, if the sender cannot reach it. The receiver must first fetch it from there."""
 
 
 class BlobAt(Struct, tag=34):

@@ -108,6 +108,8 @@ class Target(Struct):
     has_test_value: bool = False
     """Whether it offers `TEST_VALUE`."""
     replica_port: int = 0
+    further: tuple[str, ...] = ()
+    """Its other addresses. One that works is enough."""
 
 
 class AskContacts(Struct):
@@ -154,3 +156,5 @@ class Contacts(Struct):
     began_at: float
     ended_at: float
     """The wall clock of its host."""
+    chosen: dict[str, str] = field(default_factory=dict)
+    """`{id: address}`: at which of their addresses it has tried the targets that have several."""

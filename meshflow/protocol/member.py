@@ -1,10 +1,14 @@
 """The record of a member as other nodes see it. It is immutable, shared by reference, and replaced as a whole."""
 
 from enum import IntEnum
+from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct
+
+MAX_FURTHER_HOSTS = 7
+"""The most further addresses of a member that are announced and tried."""
 
 
 class Status(IntEnum):
@@ -26,6 +30,21 @@ class PoolOffer(Struct, tag=86):
     activity: str
     """What the pool is doing, for people. It follows the pool's name in a sentence."""
     is_paused: bool = False
+
+
+class Endpoints(NamedTuple):
+    """Several addresses, of which a connection uses the first at which `node` answers. `str()` is the main one."""
+
+    node: NodeId | None
+    """None: any node."""
+    addresses: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return self.addresses[0]
+
+
+Destination = str | Endpoints
+"""Where to connect to: any node at one address, or a certain node at one of several."""
 
 
 class Member(Struct, tag=46):
@@ -65,6 +84,20 @@ class Member(Struct, tag=46):
     """The time that it had at its start, if it is a guest (`core/lifetime.py`); 0: it is permanent."""
     pools: tuple[PoolOffer, ...] = ()
     """Those whose jobs it submits."""
+    further_hosts: tuple[str, ...] = ()
+    """The other numeric addresses of its host, if it listens on all interfaces. The port is that of `address`."""
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Its main address, and then the further ones."""
+        port = self.address.rpartition(":")[2]
+        hosts = (f"[{host}]" if ":" in host else host for host in self.further_hosts[:MAX_FURTHER_HOSTS])
+        return (self.address, *(f"tcp://{host}:{port}" for host in hosts))
+
+    @property
+    def destination(self) -> Destination:
+        """Where others connect to."""
+        return Endpoints(self.id, self.addresses) if self.further_hosts else self.address
 
     @property
     def is_guest(self) -> bool:

@@ -112,7 +112,8 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     transport = Transport(me, key, bind, advertise=options.advertise, toward=options.seeds, others=others)
     name, host = keeper_name(options.name), socket.gethostname()
     member = Member(me, transport.address, name=name, host=host, pid=os.getpid(), has_store=False, is_keeper=True)
-    membership = Membership(replace(member, lifetime_s=options.lifetime_s), PRESETS[options.preset], rng)
+    member = replace(member, lifetime_s=options.lifetime_s, further_hosts=transport.further_hosts())
+    membership = Membership(member, PRESETS[options.preset], rng)
     password = options.password.encode()
     settings = Settings(
         password=password,
@@ -129,7 +130,7 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
 
     def open_() -> Store:
         if is_borrowing():
-            holders = (member.address for member in membership.alive() if member.has_store)
+            holders = (member.destination for member in membership.alive() if member.has_store)
             return RemoteStore(StoreCalls(lambda: ring.keys), lambda: [*holders] or list(options.seeds))
         return open_store(options.store_url, state_folder(options.mesh, os.environ) / EMBEDDED_FILE)
 

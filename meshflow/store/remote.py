@@ -16,6 +16,7 @@ from typing import Protocol
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.member import Destination
 from meshflow.protocol.requests import Answer, CreateDocument, CreateRun, ExtendField, Refused, Request, SetFields
 from meshflow.store.document import items_to_set, new_section, sections_to_create, values_to_add
 from meshflow.store.values import Refusal
@@ -51,7 +52,7 @@ class TooLargeForMesh(StoreError):
 class Call(Protocol):
     """Sends requests to one node. The implementation is `network.store_calls.StoreCalls`."""
 
-    def __call__(self, holder: str, ask: StoreAsk, /) -> StoreAnswers:
+    def __call__(self, holder: Destination, ask: StoreAsk, /) -> StoreAnswers:
         """The answer of the node at the address `holder`.
 
         Raises:
@@ -67,11 +68,11 @@ class RemoteStore:
     """Performs requests in the store of one of the nodes from `holders`. `holders` is called for each batch, and
     returns addresses, the best one first. Further addresses are only used when necessary."""
 
-    def __init__(self, call: Call, holders: Callable[[], Iterable[str]]) -> None:
+    def __init__(self, call: Call, holders: Callable[[], Iterable[Destination]]) -> None:
         self._call = call
         self._holders = holders
         self._numbers = count(1)
-        self._last = ""
+        self._last: Destination = ""
         """The address of the node that answered last. It gets the next request."""
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
@@ -111,7 +112,7 @@ class RemoteStore:
         detail = "; ".join(reasons) or "no node of this mesh says that it has the store"
         raise StoreUnavailable(f"the store cannot be reached through the mesh: {detail}")
 
-    def _ordered_holders(self) -> Iterator[str]:
+    def _ordered_holders(self) -> Iterator[Destination]:
         """The addresses of the nodes, beginning with the one that answered last."""
         holders = iter(self._holders())
         for first in holders:

@@ -17,7 +17,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.node import Node
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.ids import NodeId, RunId, workflow_of
+from meshflow.ids import NO_NODE, NodeId, RunId, workflow_of
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
 from meshflow.protocol import parts
@@ -211,12 +211,21 @@ class Blobs:
             then(saved)
 
     def host_of(self, node: NodeId) -> str:
-        """The host of this node; empty: the node is gone."""
+        """The host at which this node is reached; empty: the node is gone."""
         member = self._node.membership.members.get(node)
         is_alive = member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
         with suppress(BadAddress):  # The node reports its own address.
-            return parse_address(member.address).host if member is not None and is_alive else ""
+            if member is not None and is_alive:
+                return (self._transport.address_in_use(node) or parse_address(member.address)).host
         return ""
+
+    def gateway_to(self, node: NodeId) -> NodeId:
+        """A node with the store and several networks, if there is no connection to this node. Nodes with the store ask
+        no others, so that no two wait for each other."""
+        if self._node.membership.me.has_store or self._transport.address_in_use(node) is not None:
+            return NO_NODE
+        gateways = (each.id for each in self._node.membership.nodes() if each.has_store and each.further_hosts)
+        return next((each for each in gateways if each != node), NO_NODE)
 
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""

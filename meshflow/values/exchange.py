@@ -1,7 +1,8 @@
 """Transfers large values between nodes: a node asks the holder of a value, and gets it in the fastest possible way.
 
 On the same host, the holder sends the file itself (`handover.py`). From another host, the value is fetched over a
-separate TCP connection (`ticket_port.py`). If that port cannot be reached, the holder saves the value in the store.
+separate TCP connection (`ticket_port.py`). If that port cannot be reached, the holder saves the value in the store. If
+the holder itself cannot be reached, a node with the store and with several networks fetches the value and passes it on.
 
 Invariants:
 1. Every request gets an answer: it is repeated as long as the holder exists, and then the value is searched elsewhere.
@@ -29,6 +30,9 @@ from meshflow.values.ticket_port import AT_ONCE, TicketPort
 _RETRY_S = 1.0
 """The pause, in seconds, before a holder that has not answered is asked again."""
 
+_DIRECT_ASKS = 2
+"""After this number of requests without a connection to the holder, a gateway is asked."""
+
 Then = Callable[[MemoryFile | None], None]
 
 
@@ -51,6 +55,9 @@ class ExchangeHost(Protocol):
     def host_of(self, node: NodeId) -> str:
         """The host of this node; empty: the node is gone."""
 
+    def gateway_to(self, node: NodeId) -> NodeId:
+        """A node that may reach this one by another network; empty: there is none, or none is needed."""
+
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""
 
@@ -63,6 +70,9 @@ class _BlobRequest(Struct, frozen=False):
     is_for_store: bool = False
     is_offered: bool = False
     is_stored: bool = False
+    origin: NodeId = NO_NODE
+    """The node that has the blob, if `holder` is only a gateway to it."""
+    ask_count: int = 0
     retry_timer: asyncio.TimerHandle | None = None
     connection: transfer.Connection | None = None
     """The connection over which the blob arrives; None: the holder has not answered."""
@@ -137,11 +147,17 @@ class Exchange:
 
     def _ask(self, number: int) -> None:
         request = self._requests[number]
+        if request.origin and not self._node.host_of(request.holder):
+            request.holder, request.origin = request.origin, NO_NODE
         if not self._node.host_of(request.holder):
             self._complete(number, None)
             return
         if request.connection is None:
-            ask = AskBlob(number, request.run, request.key, request.is_for_store, request.is_offered)
+            request.ask_count += 1
+            is_overdue = request.ask_count > _DIRECT_ASKS and not (request.origin or request.is_for_store)
+            if is_overdue and (gateway := self._node.gateway_to(request.holder)):
+                request.holder, request.origin = gateway, request.holder
+            ask = AskBlob(number, request.run, request.key, request.is_for_store, request.is_offered, request.origin)
             self._node.send(request.holder, ask)
         request.retry_timer = self._loop.call_later(_RETRY_S, self._ask, number)
 
@@ -209,7 +225,7 @@ class Exchange:
             self._node.send(sender, BlobAt(ask.number))
         else:
             self._busy[sender, ask.number] = None
-            holder = sender if ask.is_offered else NO_NODE
+            holder = sender if ask.is_offered else ask.holder
             self._node.fetch_for_peer(ask.run, ask.key, holder, partial(self._on_fetched, sender, ask))
 
     def _is_waiting_for_store(self, key: str) -> bool:

@@ -17,6 +17,7 @@ from tests.core.membership_builders import (
     DAN,
     EVE,
     ME,
+    contacted,
     converse,
     dead,
     events,
@@ -109,6 +110,26 @@ def test_gossiped_new_id_at_known_address_does_not_replace_old_member() -> None:
         MemberJoined(member(CAT, address=member(BOB).address))
     ]
     assert status_of(me, BOB) is Status.ALIVE
+
+
+def test_hosts_with_several_networks_may_have_an_address_in_common() -> None:
+    me = machine(ANN)
+    for node, host in ((BOB, "10.1.0.2"), (CAT, "10.1.0.3")):
+        me.handle(node, Sync(1, (member(node, address="tcp://10.0.2.15:47", further_hosts=(host,)),)), 1.0)
+    assert (status_of(me, BOB), status_of(me, CAT)) == (Status.ALIVE, Status.ALIVE)
+
+
+def test_further_addresses_that_an_old_node_has_left_out_are_added() -> None:
+    me, whole = machine(ANN, BOB), member(BOB, further_hosts=("10.1.0.2",))
+    assert events(me.handle(ANN, gossip(whole, member(BOB)), 1.0)) == [MemberUpdated(whole)]
+
+
+def test_all_addresses_of_a_member_are_contacted_only_while_it_is_dead() -> None:
+    me, bob = machine(ANN, revive_interval_s=1.0), member(BOB, address="tcp://a:47", further_hosts=("10.1.0.2",))
+    me.handle(ANN, gossip(bob), 0.0)
+    assert contacted(me.join(["tcp://10.1.0.2:47"], 0.0)) == []
+    me.handle(ANN, gossip(dead(BOB)), 0.5)
+    assert contacted(me.flush(2.0)) == ["tcp://a:47", "tcp://10.1.0.2:47"]
 
 
 def test_member_with_own_address_does_not_replace_local_node() -> None:

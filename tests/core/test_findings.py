@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.findings import Site, Use, is_expected, judge, listed, sample, unmarked_folders
+from meshflow.core.findings import Route, Site, Use, is_expected, judge, listed, routes, sample, unmarked_folders
 from meshflow.ids import NodeId
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Folder, Gpus, Port, Software
 from meshflow.protocol.member import Member, PoolOffer, Status
@@ -67,6 +67,16 @@ def test_host_without_a_route_is_one_finding() -> None:
     a.failures = c.failures = (Failure("b", Port.NODE, Cause.CLOSED, "no answer"),)
     b.failures = tuple(Failure(each, Port.NODE, Cause.CLOSED, "network is unreachable") for each in "ac")
     assert [each.text for each in judge(sites)] == ["node b has no route to node a and node c, or none back"]
+
+
+def test_one_address_that_works_is_enough_and_is_shown() -> None:
+    a, b, c = node("a", member("a", further_hosts=("10.1.0.1",))), node("b"), node("c")
+    b.chosen, c.chosen = {"a": "tcp://10.1.0.1:4700"}, {"a": a.address}
+    c.failures = (Failure("a", Port.NODE, Cause.CLOSED),)
+    assert routes([a, b, c]) == [Route("node a", "10.1.0.1:4700", ("node b",))]
+    assert [each.text for each in judge([a, b, c])] == [
+        "node c cannot reach node a at a.lab:4700 or 10.1.0.1:4700 (no answer)"
+    ]
 
 
 def test_loopback_is_wrong_only_for_those_who_cannot_use_it() -> None:

@@ -12,10 +12,12 @@ import pytest
 
 from meshflow.core.pools import Listed, is_paused
 from meshflow.core.upkeep.cleaner import Rule
+from meshflow.ids import NodeId
 from meshflow.machines import batch
-from meshflow.machines.job_script import job_script, last_output, write_addresses
+from meshflow.machines.job_script import addresses_line, job_script, last_output, write_addresses
 from meshflow.machines.pools import PoolCloser, claim, put_pool, read_pools, save
 from meshflow.network.folder import pool_addresses
+from meshflow.protocol.member import Member
 from meshflow.protocol.pools import Failure, JobTemplate, Pace, Pool, PoolJob
 from meshflow.protocol.requests import ListRuns
 from meshflow.session.runs.gc import clean
@@ -117,6 +119,12 @@ def test_jobs_inherit_neither_an_enclosing_job_nor_passwords(tmp_path: Path) -> 
     ]
     own = pool(tmp_path, variables={"PATH": "new", "SBATCH_ARRAY_INX": "1-3"})
     assert batch.environment_of(own, kept | dict.fromkeys(others, "1")) == kept | {"PATH": "new"}
+
+
+def test_jobs_get_all_addresses_of_the_nodes() -> None:
+    login = Member(NodeId("a"), "tcp://192.0.2.1:1", further_hosts=("10.1.0.1",))
+    line = addresses_line(login, [Member(NodeId("b"), "tcp://192.0.2.2:2"), login])
+    assert line == "0.0.0.0 tcp://192.0.2.1:1,tcp://10.1.0.1:1,tcp://192.0.2.2:2\n"
 
 
 def test_the_script_starts_a_guest_with_its_own_folders_and_the_current_addresses(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -146,8 +146,9 @@ class Host:
 
 
 @contextmanager
-def running_hosts(root: Path) -> Iterator[dict[str, Host]]:
-    """The hosts by name; skips the test if there can be none."""
+def running_hosts(root: Path, cables: Sequence[str] = ()) -> Iterator[dict[str, Host]]:
+    """The hosts by name; skips the test if there can be none. `cables` replace the usual network: each is the name of a
+    host or `switch`, and then words for `ip` there, in which `{name}` stands for the network of a host."""
     if reason := why_not():
         pytest.skip(needs("namespaces", reason))
     if not (_sshd() and shutil.which("ssh")):
@@ -162,7 +163,7 @@ def running_hosts(root: Path) -> Iterator[dict[str, Host]]:
         for network in networks.values():
             assert ip("netns", "add", network).returncode == 0
             stack.callback(ip, "netns", "del", network)
-        _wire(networks)
+        _wire(networks, cables or _usual_cables())
         hosts = {name: Host(name, networks[name], root) for name in ADDRESSES}
         for host in hosts.values():
             stack.enter_context(host.init)
@@ -171,16 +172,20 @@ def running_hosts(root: Path) -> Iterator[dict[str, Host]]:
         yield hosts
 
 
-def _wire(networks: dict[str, str]) -> None:
+def _usual_cables() -> list[str]:
     lines = ["switch link add switch up type bridge"]
     for name, address in ADDRESSES.items():
         other = "lab1" if name == "laptop" else "switch"
         lines += [
-            f"{name} link add v0 up type veth peer name p{name} netns {networks[other]}",
+            f"{name} link add v0 up type veth peer name p{name} netns {{{other}}}",
             f"{name} addr add {address}/24 dev v0",
             f"{name} link set lo up",
             f"{other} link set p{name} up" + (" master switch" if other == "switch" else ""),
         ]
-    for name, *words in map(str.split, [*lines, f"lab1 addr add {GATE}/24 dev plaptop"]):
+    return [*lines, f"lab1 addr add {GATE}/24 dev plaptop"]
+
+
+def _wire(networks: dict[str, str], cables: Sequence[str]) -> None:
+    for name, *words in (line.format(**networks).split() for line in cables):
         done = ip("-n", networks[name], *words)
         assert done.returncode == 0, done.stderr

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import exchange as module
@@ -30,6 +30,7 @@ class Node:
         nodes[self.id] = self
         self.blobs: dict[str, MemoryFile] = {}
         self.stored: list[str] = []
+        self.gateways: dict[NodeId, NodeId] = {}
         self.told: list[AskBlob | BlobAt] = []
         self.exchange = Exchange(self.id, "127.0.0.1", asyncio.get_running_loop(), self)
 
@@ -59,9 +60,15 @@ class Node:
         """All are here."""
         return "127.0.0.1" if node in self.nodes else ""
 
+    def gateway_to(self, node: NodeId) -> NodeId:
+        """As the test has set it."""
+        return self.gateways.get(node, NO_NODE)
+
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
-        """No message is lost."""
+        """No message is lost, except to nodes behind a gateway."""
         self.told.append(message)
+        if node in self.gateways:
+            return
         asyncio.get_running_loop().call_soon(self.nodes[node].exchange.handle, self.id, message)
 
     async def fetched_from(self, holder: "Node", key: str) -> bytes | None:
@@ -108,6 +115,22 @@ def test_value_on_another_host_is_fetched_with_ticket() -> None:
     async def story(holder: Node, other: Node) -> None:
         assert await other.fetched_from(holder, "a") == DATA
         assert [type(each) for each in holder.told] == [BlobAt]
+
+    play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+def test_value_in_another_network_comes_through_a_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_RETRY_S", 0.01)
+
+    async def story(holder: Node, other: Node) -> None:
+        gateway = Node("gateway", other.nodes)
+        other.gateways[holder.id] = gateway.id
+        try:
+            assert await other.fetched_from(holder, "a") == DATA
+            assert await other.fetched_from(holder, "b") is None
+        finally:
+            gateway.exchange.close()
 
     play(story)
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from meshflow.config.config import Config
     from meshflow.machines.deploy.launch import Launch, Options
 
-_NOT_PASSED = ("--until-eof", "--connect")
+_NOT_PASSED = ("--until-eof", "--toward", "--connect")
 _POD_HELP = dict.fromkeys(("--bind", "--advertise", "--key-file", "--config", "--lifetime", "--idle"), "") | {
     "--name": "Name of both objects.  [default: meshflow]",
     "--slots": "Tasks at once, and CPUs of a pod.  [default: 2]",

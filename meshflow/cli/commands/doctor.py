@@ -40,6 +40,7 @@ def doctor(
                 has_mesh=report.has_mesh,
                 checked=report.checked,
                 unchecked=[{"name": name, "reason": reason} for name, reason in report.unchecked],
+                routes=[{"node": r.node, "address": r.address, "from": [*r.sources]} for r in report.routes],
                 findings=listing("findings", found),
             )
         )
@@ -47,6 +48,8 @@ def doctor(
         for each in report.findings:
             echo(click.style("! ", fg="yellow") + one_line(each.text))
             echo(f"  to fix: {one_line(each.remedy)}")
+        for route in report.routes:
+            echo(one_line(f"{route.node} is reached at {route.address} by {listed(route.sources)}"))
         for name, reason in report.unchecked:
             echo(one_line(f"? not checked: {name}: {reason}"))
         count = len(report.findings)

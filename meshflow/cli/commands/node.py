@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 @click.option("--join", multiple=True, metavar="HOST:PORT", help="A node of the mesh on another host.")
 @click.option("--bind", metavar="HOST[:PORT]", help="Address to listen on.  [default: loopback only]")
 @click.option("--advertise", metavar="HOST", help="Address of this node for others, if it differs from --bind.")
+@click.option("--toward", hidden=True, help="A host that will join; the main address is the one that leads there.")
 @click.option("--key-file", metavar="FILE", help="The key of the mesh.")
 @click.option("--store", metavar="URL", help="mongodb://... or the path of a file.  [default: the embedded store]")
 @click.option("--mesh", metavar="NAME", help="Name of the mesh, by which nodes on one host find each other.")
@@ -130,4 +131,6 @@ def _print_banner(member: "Member") -> None:
         hint(f"queues   {', '.join(member.queues)}      slots {member.slots}")
         hint(f"has      {describe(member.resources)}")
         hint(f"address  {member.address}      store {member.store or 'that of the mesh'}")
+        if member.further_hosts:
+            hint(f"also at  {', '.join(member.further_hosts)}")
         hint("ready    waiting for work; Ctrl-C drains, twice stops at once")

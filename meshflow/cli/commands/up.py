@@ -20,9 +20,9 @@ _HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "-
 _EVERYWHERE = ("--preset",)
 _HELP = {
     "--name": "Name of the node or pool.  [default: that of the host]",
-    "--bind": "Address of the node here.  [default: the one toward the hosts]",
+    "--bind": "Address of the node here.  [default: all interfaces]",
 }
-_NOT_PASSED = ("--until-eof", "--connect", "--config")
+_NOT_PASSED = ("--until-eof", "--toward", "--connect", "--config")
 
 
 def _words(ctx: click.Context, given: Mapping[str, Any]) -> dict[str, list[str]]:

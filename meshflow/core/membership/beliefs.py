@@ -270,9 +270,9 @@ class Beliefs:
         effects: list[Effect] = []
         if sender == record.id:
             # It speaks from there now, so whoever had this address before is gone. Hearsay would not do: it might be
-            # the old member of whom we hear late.
+            # the old member of whom we hear late. Nor would one of several addresses, which other hosts may have too.
             for old in self.view.at_address(record.address):
-                if old.id != self._my_id:
+                if old.id != self._my_id and old.addresses == record.addresses:
                     effects += self._become_gone(old.id, old.incarnation, Status.DEAD, now)
         return [*effects, *self._become_alive(record, now)]
 

@@ -81,6 +81,7 @@ class MemberFields(TypedDict, total=False):
     """The fields of its own record that a node may change while it runs."""
 
     address: str
+    further_hosts: tuple[str, ...]
     name: str
     host: str
     queues: tuple[str, ...]
@@ -404,7 +405,7 @@ class Membership:
         dead = view.dead()
         if not dead or self._rng.random() * view.living_count >= _REVIVE_FACTOR * len(dead):
             return []
-        return [SendTo(self.members[self._rng.choice(dead)].address, self._sync_request())]
+        return [SendTo(address, self._sync_request()) for address in self.members[self._rng.choice(dead)].addresses]
 
     def _contact_seeds(self, now: float) -> list[Effect]:
         effects: list[Effect] = []

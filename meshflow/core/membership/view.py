@@ -53,7 +53,8 @@ def is_abridged(record: Member) -> bool:
 def completes(record: Member, known: Member) -> bool:
     """Whether a record is the whole form of the known one."""
     is_same = record.incarnation == known.incarnation and record.status is known.status is Status.ALIVE
-    return is_same and is_abridged(known) and not is_abridged(record)
+    has_more_hosts = bool(record.further_hosts) and not known.further_hosts  # A keeper's record never seems abridged.
+    return is_same and (has_more_hosts or (is_abridged(known) and not is_abridged(record)))
 
 
 def is_living(member: Member) -> bool:
@@ -71,6 +72,7 @@ def is_acceptable(record: Member) -> bool:
 def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
+    texts += tuple(f"{host} " for host in record.further_hosts)
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     for pool in record.pools:
@@ -145,8 +147,12 @@ class View:
         ]
 
     def at_address(self, address: str) -> list[Member]:
-        """Living members with this address. This checks all members, so it must not be called for every message."""
-        return [member for member in self.living() if member.address == address]
+        """Living members with this main or further address. This checks all members, so it must not be called for
+        every message."""
+        living = self.living()
+        return [
+            each for each in living if each.address == address or (each.further_hosts and address in each.addresses)
+        ]
 
     def digests(self) -> tuple[int, ...]:
         """One number for each part. Equal sets of living members and incarnations have equal numbers."""

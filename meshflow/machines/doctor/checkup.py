@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from meshflow.client.pools import pools_of
 from meshflow.config.settings import SSH_PREFIX, Settings
 from meshflow.core import findings
-from meshflow.core.findings import Finding, Site, Use
+from meshflow.core.findings import Finding, Route, Site, Use
 from meshflow.errors import MeshflowError, PeerError
 from meshflow.machines import environment, node_process
 from meshflow.machines.doctor import inspector, ports, relay
@@ -65,6 +65,7 @@ class Report(Struct):
     unchecked: list[tuple[str, str]]
     """What was not checked whole, and why."""
     findings: list[Finding]
+    routes: list[Route]
 
 
 class Checkup:
@@ -119,7 +120,7 @@ class Checkup:
         self._unchecked += [(folder, reason) for folder in findings.unmarked_folders(sites)]
         checked = [site.name for site in sites if site.contacts is not None]
         found = [*self._found, *findings.judge(sites, self._folders, uses), *self._store_findings()]
-        return Report(mesh is not None, checked, self._unchecked, found)
+        return Report(mesh is not None, checked, self._unchecked, found, findings.routes(sites))
 
     # --- the mesh ---
 
@@ -171,15 +172,19 @@ class Checkup:
     def _visit(self, mesh: Mesh, members: Sequence[Member]) -> None:
         sites = [Site(each.id, f"node {each.name}", each) for each in sorted(members, key=lambda each: each.name)]
         self._sites += sites
-        limit_s = ports.LIMIT_S + self._settings.mesh.timeout_s
+        limit_s = ports.CHOICE_S + ports.LIMIT_S + self._settings.mesh.timeout_s
         failures = results_within(limit_s, {site.id: partial(self._greet, mesh, site) for site in sites})
         self._here.failures += tuple(filter(None, failures.values()))
 
     def _greet(self, mesh: Mesh, site: Site) -> Failure | None:
-        target, site.unchecked = Target(site.id, site.address), "it does not answer this command"
+        target, site.unchecked = Target(site.id, site.address, further=site.further), "it does not answer this command"
+        if target.further and not self._is_tunnelled:
+            target = ports.choose_address(target, mesh.dial)
+            self._here.chosen[site.id] = target.address
         if not self._is_tunnelled and (failure := ports.try_port(target)):
             return failure
-        self._links[site.id] = link = _NodeLink(site.id, mesh.dial(site.address))
+        destination = site.member.destination if site.member and self._is_tunnelled else target.address
+        self._links[site.id] = link = _NodeLink(site.id, mesh.dial(destination))
         sent_at = time.time()
         if isinstance(status := link.status(self._settings.mesh.timeout_s), Failure):
             return None if self._is_tunnelled else status  # A tunnel hides the cause; the other nodes tell it.
@@ -273,7 +278,8 @@ class Checkup:
 
     def _inspect(self, uses: Sequence[Use]) -> None:
         modules = tuple(dict.fromkeys(use.module for use in uses if use.module))
-        toward = tuple(site.address for site in self._sites if site.member and not findings.is_loopback(site.address))
+        addresses = (each for site in self._sites if site.member for each in site.member.addresses)
+        toward = tuple(each for each in addresses if not findings.is_loopback(each))
 
         def describe(site: Site) -> None:
             folders = findings.folders_of(site, self._folders, uses)
@@ -287,7 +293,7 @@ class Checkup:
             sent_at = time.time()
             site.contacts = contacts = self._ask(site, AskContacts(self._targets_of(site), marks), Contacts)
             site.clock = site.clock or (contacts.ended_at - time.time(), contacts.began_at - sent_at)
-            site.failures = contacts.failures
+            site.failures, site.chosen = contacts.failures, contacts.chosen
 
         self._each([site for site in self._sites if site.id in self._exchanges], describe, inspector.FACTS_S + _START_S)
         described = [site for site in self._sites if site.facts]
@@ -325,7 +331,8 @@ class Checkup:
             is_near = min((index - place) % len(sites), (place - index) % len(sites)) <= _PEER_COUNT // 2
             is_senseless = not source.member and findings.is_loopback(site.address)
             if site is not source and (is_near or port) and not is_senseless:
-                targets.append(Target(site.id, site.address, bool(site.member), bool(site.member and site.facts), port))
+                has_value = bool(site.member and site.facts)
+                targets.append(Target(site.id, site.address, bool(site.member), has_value, port, site.further))
         return tuple(targets)
 
     def _close(self) -> None:

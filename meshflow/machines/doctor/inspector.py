@@ -55,7 +55,7 @@ _DRIVER_S = 20.0
 """As for a node that starts."""
 
 FACTS_S = 2 * _DISK_S + _DRIVER_S + ports.CONNECT_S
-CONTACTS_S = _DISK_S + ports.LIMIT_S
+CONTACTS_S = _DISK_S + ports.CHOICE_S + ports.LIMIT_S
 """The longest times for its two answers."""
 
 _LIFETIME_S = 600
@@ -120,14 +120,17 @@ class Inspector:
         """Try the targets, and look for the marks."""
         began_at, dial = time.time(), self._dial() if self._has_node else None
         tries: dict[tuple[str, Port], Callable[[], Failure | None]] = {}
+        choices = {each.id: partial(ports.choose_address, each, dial) for each in ask.targets if each.further}
+        chosen = results_within(ports.CHOICE_S, choices)
         for target in ask.targets:
-            tries[target.id, Port.NODE] = partial(ports.try_node, target, dial)
+            tries[target.id, Port.NODE] = partial(ports.try_node, chosen.get(target.id, target), dial)
             if target.replica_port:
                 tries[target.id, Port.REPLICA] = partial(ports.try_port, target, Port.REPLICA)
         tried = results_within(ports.LIMIT_S, tries)
         failures = (tried.get(key, Failure(*key, Cause.SILENT)) for key in tries)
         seen = results_within(_DISK_S, {mark: partial(os.path.exists, mark) for mark in ask.marks})
-        return Contacts(tuple(filter(None, failures)), tuple(filter(seen.get, seen)), began_at, time.time())
+        addresses = {node: target.address for node, target in chosen.items()}
+        return Contacts(tuple(filter(None, failures)), tuple(filter(seen.get, seen)), began_at, time.time(), addresses)
 
     def close(self) -> None:
         """Remove the marks."""

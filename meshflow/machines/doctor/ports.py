@@ -3,18 +3,21 @@
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
+from meshflow.core.findings import NO_ROUTE
 from meshflow.errors import MeshflowError
-from meshflow.ids import RunId
-from meshflow.network.address import parse_address
+from meshflow.ids import NodeId, RunId
+from meshflow.network.address import addresses_to_try, parse_address
 from meshflow.network.problems import NotANode, WrongKey
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.inspection import Cause, Failure, Port, Target
 from meshflow.protocol.inspection_messages import TEST_VALUE
+from meshflow.protocol.member import Endpoints
 from meshflow.protocol.messages import Message
+from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Dial, Link
 from meshflow.system.memory_file import write_memory_file
 from meshflow.system.time_limit import results_within
@@ -27,6 +30,9 @@ ANSWER_S = 5.0
 
 LIMIT_S = 2 * (CONNECT_S + ANSWER_S)
 """The longest time that a try takes."""
+
+CHOICE_S = 2 * CONNECT_S + 2
+"""The same for `choose_address`."""
 
 
 def ask(link: Link, message: Callable[[int], Message], timeout_s: float) -> Message | None:
@@ -70,6 +76,22 @@ def status_of(target: Target, link: Link, timeout_s: float = ANSWER_S) -> NodeSt
     if not isinstance(status, NodeStatus):
         return failure(Cause.SILENT)
     return status if status.member.id == target.id else failure(Cause.STRANGER, f"node {status.member.name}")
+
+
+def choose_address(target: Target, dial: Dial | None) -> Target:
+    """The target with only the address that a node would use. If it answers at none, this is the first with an open
+    port, or else the first with a route."""
+    if not target.further:
+        return target
+    addresses = (target.address, *target.further)
+    if dial is not None:
+        with suppress(MeshflowError), closing(dial(Endpoints(NodeId(target.id), addresses))) as link:
+            if ask(link, AskStatus, CONNECT_S) is not None:
+                return replace(target, address=link.address, further=())
+    choices = [replace(target, address=str(each), further=()) for each in addresses_to_try(addresses)]
+    failures = results_within(CONNECT_S + 1, {each: partial(try_port, each) for each in choices})
+    details = {each: failure.detail if failure else "" for each, failure in failures.items()}
+    return min(details, key=lambda each: (bool(details[each]), details[each] == NO_ROUTE), default=choices[0])
 
 
 def try_node(target: Target, dial: Dial | None) -> Failure | None:

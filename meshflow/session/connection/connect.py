@@ -17,7 +17,7 @@ from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.folder import pool_addresses, runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Destination, Member
 from meshflow.protocol.records import Value
 from meshflow.session.connection.mesh import Link, Mesh
 
@@ -50,10 +50,10 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
 
         return TransportSettings(max_message_bytes=settings.limits.max_message_bytes)
 
-    def dial(address: str) -> Link:
+    def dial(address: Destination) -> Link:
         return tunnel.link(address, dial_directly) if tunnel else dial_directly(address)
 
-    def dial_directly(address: str) -> Link:
+    def dial_directly(address: Destination) -> Link:
         from meshflow.network.client_connection import ClientConnection
 
         key, *others = keys()
@@ -68,7 +68,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
     def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
         from meshflow.session.connection.downloads import Fetcher
 
-        with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
+        with closing(Mesh(dial, lambda: [each.destination for each in members], timeout_s=mesh.timeout_s)) as store:
             return Fetcher(dial, members, store).fetch(run, value)
 
     def advice() -> str:

@@ -59,7 +59,7 @@ class Fetcher:
         store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
         for member in dict.fromkeys(first + store_nodes[:1]):
             answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
-            found = self._receive(member, answer) if isinstance(answer, BlobAt) else answer
+            found = self._receive(*answer) if isinstance(answer, tuple) else answer
             # A node of version 0.1.0 sends the head of a value in parts.
             if found is not None and len(found) == value.size_bytes:
                 return found
@@ -77,10 +77,10 @@ class Fetcher:
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
 
-    def _request(self, member: Member, request: AskBlob) -> MemoryFile | BlobAt | None:
-        """The file or the answer of a node; None: the node is gone."""
+    def _request(self, member: Member, request: AskBlob) -> MemoryFile | tuple[str, BlobAt] | None:
+        """The file, or the address at which the node has answered and its answer; None: the node is gone."""
         with ExitStack() as stack, suppress(Unreachable, PeerError):
-            link, listener = stack.enter_context(closing(self._dial(member.address))), None
+            link, listener = stack.enter_context(closing(self._dial(member.destination))), None
             with suppress(OSError):  # Without the socket, the value arrives as from another host.
                 listener = stack.enter_context(handover.listen(link.me))
             received_at = send_at = time.monotonic()
@@ -91,7 +91,7 @@ class Fetcher:
                     send_at = now + _RESEND_S
                 message = link.receive(_POLL_S)
                 if isinstance(message, BlobAt):
-                    return message
+                    return link.address, message
                 received_at = received_at if message is None else now
                 if listener is not None and (peer := handover.accept(listener)) is not None:
                     peer.setblocking(True)
@@ -99,10 +99,10 @@ class Fetcher:
                         return received[1]
         return None
 
-    def _receive(self, member: Member, answer: BlobAt) -> MemoryFile | None:
+    def _receive(self, address: str, answer: BlobAt) -> MemoryFile | None:
         with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
             if answer.size_bytes:
-                file, at = write_memory_file([]), Address(parse_address(member.address).host, answer.port)
+                file, at = write_memory_file([]), Address(parse_address(address).host, answer.port)
                 if self._tunnel is not None:
                     at = parse_address(stack.enter_context(closing(self._tunnel.forward(str(at)))).address)
                 Connection().receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)

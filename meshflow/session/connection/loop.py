@@ -540,8 +540,10 @@ class ClientLoop:
         self._members = list(alive.values())
         self._has_old_nodes = any(map(is_old, self._members))
         for node in [node for node in self._addresses if node not in alive]:
-            self._connections.close(Target(self._addresses.pop(node), node))
+            self._connections.forget(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())
+        for member in (each for each in self._members if each.further_hosts):
+            self._connections.set_further(Target(member.address, member.id), member.addresses[1:])
         host = socket.gethostname()
         self._caller.lease_supply.set_local([member.id for member in self._members if member.host == host])
         self._caller.set_members(self._members)

@@ -20,7 +20,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
 from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Destination, Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
@@ -37,6 +37,10 @@ if TYPE_CHECKING:
 
 _POLL_S = 0.02
 """The time for which each of several nodes is listened to in turn. The first node usually answers within this time."""
+
+_AT_ONCE = 32
+"""The number of nodes to which new connections are opened together. Until a node with several addresses has answered,
+it takes descriptors for each."""
 
 _QUEUE = "workflow"
 """The queue of runs that are submitted without a queue."""
@@ -66,6 +70,10 @@ class Link(Protocol):
     me: NodeId
     """The id by which the node knows this connection."""
 
+    @property
+    def address(self) -> str:
+        """The address in use, as soon as the node has answered."""
+
     def send(self, message: Message) -> None:
         """Send, without waiting; the message may be lost.
 
@@ -85,7 +93,7 @@ class Link(Protocol):
         """Close the connection."""
 
 
-Dial = Callable[[str], Link]
+Dial = Callable[[Destination], Link]
 """Creates a link to an address, without connecting yet."""
 
 StartLoop = Callable[[Sequence[Member], int | None, Mapping[str, str]], "ClientLoop"]
@@ -101,7 +109,7 @@ class Mesh:
     def __init__(
         self,
         dial: Dial,
-        addresses: Callable[[], Sequence[str]],
+        addresses: Callable[[], Sequence[Destination]],
         start_loop: StartLoop | None = None,
         *,
         timeout_s: float,
@@ -127,7 +135,7 @@ class Mesh:
         self._has_node = False
         """Whether a node has answered during the last batch, if only to say that its store does not."""
         self._link: Link | None = None
-        self._address = ""
+        self._address: Destination = ""
         self._number = 0
         self._members: dict[NodeId, Member] = {}
         self._names: dict[str, str] = {}
@@ -198,11 +206,11 @@ class Mesh:
         mesh._names |= self._names
         return mesh
 
-    def dial(self, address: str) -> Link:
+    def dial(self, address: Destination) -> Link:
         """A link of the caller's own to one node. Any thread may call this."""
         return self._dial(address)
 
-    def addresses(self) -> Sequence[str]:
+    def addresses(self) -> Sequence[Destination]:
         """The addresses at which this client looks for its first node."""
         return self._addresses()
 
@@ -307,7 +315,7 @@ class Mesh:
     def drain(self, member: Member) -> bool:
         """Ask a node to finish its tasks and leave. Returns whether it has agreed."""
         number = self._next_number()
-        link = self._dial(member.address)
+        link = self._dial(member.destination)
         try:
             link.send(Drain(number))
             return isinstance(self._answer(link, number), Draining)
@@ -317,20 +325,33 @@ class Mesh:
     def ask_each(self, members: Sequence[Member], ask: Callable[[Member, int], Message]) -> dict[NodeId, Message]:
         """The answers of all answering members to `ask(member, number)`. There is one waiting time for all of them."""
         number = self._next_number()
-        links = {member: self._dial(member.address) for member in members}
+        links: dict[NodeId, Link] = {}
         answers: dict[NodeId, Message] = {}
         try:
-            for member, link in links.items():
-                link.send(ask(member, number))
-            until = self.now() + self._timeout_s
-            for member, link in links.items():
-                message = self._receive(link, max(0.0, until - self.now()))
-                if getattr(message, "number", None) == number and message is not None:
-                    answers[member.id] = message
+            for start in range(0, len(members), _AT_ONCE):
+                self._collect(links, number, answers, _POLL_S)
+                for member in members[start : start + _AT_ONCE]:
+                    links[member.id] = self._dial(member.destination)
+                    links[member.id].send(ask(member, number))
+            self._collect(links, number, answers, self._timeout_s)
         finally:
             for link in links.values():
                 link.close()
-        return answers
+        return {member.id: answers[member.id] for member in members if member.id in answers}
+
+    def _collect(self, links: dict[NodeId, Link], number: int, answers: dict[NodeId, Message], wait_s: float) -> None:
+        """Close and remove the links that answer or fail in time. They take turns, because a link chooses its key and
+        address only while it is listened to."""
+        until, is_over = self.now() + wait_s, False
+        while links and not is_over:
+            is_over = self.now() >= until
+            for place, (node, link) in enumerate(list(links.items())):
+                with suppress(Unreachable, PeerError):
+                    if (message := link.receive(0.0 if place or is_over else _POLL_S)) is None:
+                        continue
+                    if getattr(message, "number", None) == number:
+                        answers[node] = message
+                links.pop(node).close()
 
     def fetch(self, run: RunId, value: Value, producer: str = "") -> "bytes | MemoryFile | None":
         """A large value, as from `Fetcher.fetch`."""
@@ -340,7 +361,7 @@ class Mesh:
 
     # --- the node in use ---
 
-    def ask_store(self, address: str, ask: StoreAsk) -> StoreAnswers:
+    def ask_store(self, address: Destination, ask: StoreAsk) -> StoreAnswers:
         """Send a request to the store of the node at `address`, and return its answer. This node is used from now on.
 
         Raises:
@@ -371,31 +392,32 @@ class Mesh:
             self.generation += 1
         return self._link
 
-    def _use(self, address: str) -> Link:
+    def _use(self, address: Destination) -> Link:
         if self._link is None or self._address != address:
             self.close()
             self._address, self._link = address, self._dial(address)
             self.generation += 1
         return self._link
 
-    def _known_addresses(self) -> list[str]:
+    def _known_addresses(self) -> list[Destination]:
         """The addresses of possible nodes, the current one first."""
-        known = [self._address, *(member.address for member in self.living()), *self._addresses()]
+        members = (each.destination if place < _AT_ONCE else each.address for place, each in enumerate(self.living()))
+        known = [self._address, *members, *self._addresses()]
         return list(dict.fromkeys(address for address in known if address))
 
-    def _store_addresses(self) -> Iterator[str]:
+    def _store_addresses(self) -> Iterator[Destination]:
         """The same addresses for requests to the store. The current node comes first, because looking for others takes
         as long as a request to it."""
         if in_use := self._address:
             yield in_use
         yield from (address for address in self._known_addresses() if address != in_use)
 
-    def _find(self) -> tuple[str, Link]:
+    def _find(self) -> tuple[Destination, Link]:
         """Send a request to all known addresses at the same time, and use the first node that answers."""
         links = {address: self._dial(address) for address in self._known_addresses()}
         waiting = dict(links)
-        problems: dict[str, Exception] = {}
-        chosen = ""
+        problems: dict[Destination, Exception] = {}
+        chosen: Destination = ""
         try:
             for link in links.values():
                 link.send(AskStatus(self._next_number()))
@@ -418,10 +440,10 @@ class Mesh:
                 if address != chosen:
                     link.close()
 
-    def _prefer_manager(self, first: str, links: Mapping[str, Link]) -> str:
+    def _prefer_manager(self, first: Destination, links: Mapping[Destination, Link]) -> Destination:
         """The address of a node that manages runs, so that submitted runs start at once. If the first answering node
         does not manage runs, another one that was asked may do so."""
-        managers = [member.address for member in self.living() if _QUEUE in member.queues]
+        managers = [at for each in self.living() if _QUEUE in each.queues for at in (each.destination, *each.addresses)]
         others = [address for address in links if address in managers]
         if first not in managers and others and isinstance(status := self._poll(links[others[0]]), NodeStatus):
             self._update_members(status)
@@ -496,14 +518,16 @@ class _StoreCall:
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
 
-    def __call__(self, holder: str, ask: StoreAsk, /) -> StoreAnswers:
+    def __call__(self, holder: Destination, ask: StoreAsk, /) -> StoreAnswers:
         return self._mesh.ask_store(holder, ask)
 
     def close(self) -> None:
         self._mesh.close()
 
 
-def _connection_error(addresses: list[str], problems: dict[str, Exception], timeout_s: float, hint: str) -> UsageError:
+def _connection_error(
+    addresses: list[Destination], problems: dict[Destination, Exception], timeout_s: float, hint: str
+) -> UsageError:
     """The error if none of the nodes at these addresses has answered, with the reason."""
     for problem in problems.values():
         if isinstance(problem, WrongKey):

@@ -24,6 +24,7 @@ from meshflow.network.key_files import MAX_KEYS
 from meshflow.network.mesh_key import MeshKey, parse_key
 from meshflow.network.problems import ConnectionLost, NobodyThere, Unreachable
 from meshflow.network.ssh import SshError, SshSession, check_host
+from meshflow.protocol.member import Destination, Endpoints
 from meshflow.protocol.messages import Message
 from meshflow.session.connection.mesh import Dial, Link, NoMesh
 
@@ -153,8 +154,8 @@ class Tunnel:
 
         return Port(pass_on)
 
-    def link(self, address: str, dial: Dial) -> Link:
-        """A link to the node at this address, which `dial` makes to a port of its own."""
+    def link(self, address: Destination, dial: Dial) -> Link:
+        """A link to the node at this address, which `dial` makes to ports of its own."""
         return _PortLink(self, address, dial)
 
     def route(self, address: str) -> str:
@@ -178,12 +179,18 @@ class Tunnel:
 
 
 class _PortLink:
-    def __init__(self, tunnel: Tunnel, address: str, dial: Dial) -> None:
-        self._address, self._tunnel = address, tunnel
+    def __init__(self, tunnel: Tunnel, address: Destination, dial: Dial) -> None:
+        self._address, self._tunnel = str(address), tunnel
         self._busy_until = 0.0
-        self._port = tunnel.forward(address, self._note_bulk)
-        self._link = dial(self._port.address)
+        ends = address if isinstance(address, Endpoints) else Endpoints(None, (address,))
+        self._ports = {each: tunnel.forward(each, self._note_bulk) for each in ends.addresses}
+        self._link = dial(Endpoints(ends.node, tuple(port.address for port in self._ports.values())))
         self.me = self._link.me
+
+    @property
+    def address(self) -> str:
+        """As `Link.address`."""
+        return next(address for address, port in self._ports.items() if port.address == self._link.address)
 
     def _note_bulk(self) -> None:
         self._busy_until = time.monotonic() + self._tunnel.timeout_s
@@ -209,4 +216,5 @@ class _PortLink:
     def close(self) -> None:
         """As `Link.close`."""
         self._link.close()
-        self._port.close()
+        for port in self._ports.values():
+            port.close()
