@@ -9,8 +9,10 @@ from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
+from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Usage, Value
+from meshflow.protocol.resources import MAX_AMOUNT
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, RUN, member
 from tests.core.calling import CALLS, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
@@ -69,6 +71,22 @@ def test_at_most_once_call_returned_unstarted_is_redispatched() -> None:
     calling.report(ANN, Returned(attempt))
     calling.grant(ANN, 101, 1)
     assert calling.jobs(ANN)[0].calls == (b"7",)
+
+
+@pytest.mark.parametrize(
+    ("pool", "wanted"),
+    [
+        (PoolOffer("big", ("task",), f"cpus=2 memory={8 << 30}", ""), [("task", f"memory={2 << 30}")]),
+        (PoolOffer("paused", ("task",), f"cpus=2 memory={8 << 30}", "", is_paused=True), []),
+        (PoolOffer("other", ("gpu",), f"cpus=2 memory={8 << 30}", ""), []),
+        (PoolOffer("unmeasured", ("task",), f"cpus=2 memory={MAX_AMOUNT}", ""), []),
+    ],
+)
+def test_call_out_of_memory_waits_for_a_job_of_a_larger_pool(pool: PoolOffer, wanted: list[tuple[str, str]]) -> None:
+    calling, _, attempt = out(b"7")
+    calling.caller.set_members([member(ANN, resources=f"cpus=2 memory={1 << 30}", pools=(pool,))])
+    calling.report(ANN, replace(failed(attempt), is_out_of_memory=True, usage=Usage(cpu_s=0.1, peak_bytes=1 << 30)))
+    assert (calling.caller.wanted, len(calling.pop_ended())) == (wanted, not wanted)
 
 
 def test_call_fails_only_with_the_tenth_guest_that_ends() -> None:

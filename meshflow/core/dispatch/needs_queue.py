@@ -22,7 +22,7 @@ from meshflow.core.dispatch.queue import JobQueue, Load, Waiting
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Want
-from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amounts_of, lacking, total_of
+from meshflow.protocol.resources import DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, lacking, total_of
 from meshflow.protocol.structs import Struct, field, replace
 
 HOLD_S = 5.0
@@ -140,8 +140,11 @@ class NeedsQueue:
         return self._by_id
 
     def totals(self, queue: str) -> list[Amounts]:
-        """What each node that serves a queue has."""
-        return [total_of(member) for member in self._members if queue in member.queues]
+        """What each node that serves a queue has, and the jobs of each pool for it whose memory is known."""
+        pools = [pool for member in self._members for pool in member.pools if queue in pool.queues]
+        jobs = [amounts_of(pool.resources) for pool in pools if not pool.is_paused]
+        nodes = [total_of(member) for member in self._members if queue in member.queues]
+        return nodes + [each for each in jobs if each.get(MEMORY, 0) < MAX_AMOUNT]
 
     def _match(self, line: _Line) -> None:
         needs = amounts_of(line.needs)
