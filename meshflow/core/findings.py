@@ -229,6 +229,12 @@ def _failed_connection(target: Site, address: str, failure: Failure, sources: st
     name, host, member = target.name, target.host, target.member
     place, _, port = address.rpartition(":")
     other_address = f"start {name} with an address of {host} that all hosts reach: --bind or --advertise"
+    if failure.port is Port.VALUES and failure.cause is Cause.SILENT:
+        return Finding(
+            "large_packets_lost",
+            f"{sources} can connect to {name}, but some kB of data from there do not arrive, so tasks may hang",
+            f"give {host} and the other hosts an MTU that the whole path carries; try it with ping -M do -s SIZE",
+        )
     if failure.port is Port.VALUES:
         return Finding(
             "value_port_closed",

@@ -3,7 +3,10 @@
 from meshflow.protocol.structs import Struct
 
 TEST_VALUE = "inspection"
-"""The key of a blob of one byte that every node offers at its port for large values."""
+"""The key of a blob that every node offers at its port for large values."""
+
+TEST_VALUE_BYTES = 32 * 1024
+"""It fills several of the largest packets."""
 
 
 class AskInspection(Struct, tag=58):

@@ -21,7 +21,7 @@ from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.protocol.inspection_messages import TEST_VALUE
+from meshflow.protocol.inspection_messages import TEST_VALUE, TEST_VALUE_BYTES
 from meshflow.protocol.structs import Struct
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover, transfer
@@ -220,7 +220,7 @@ class Exchange:
             self._serve(sender, ask, memory_file)
         elif ask.key == TEST_VALUE:
             with suppress(OSError):  # No descriptor is left.
-                self._offer(sender, ask, write_memory_file([b"."]))
+                self._offer(sender, ask, write_memory_file([bytes(TEST_VALUE_BYTES)]))
         elif ask.is_for_store and (not ask.is_offered or self._is_waiting_for_store(ask.key)):
             self._node.send(sender, BlobAt(ask.number))
         else:

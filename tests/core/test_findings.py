@@ -43,6 +43,7 @@ def test_healthy_nodes_may_differ_in_patches_installers_and_further_packages() -
         (Port.NODE, Cause.STRANGER, "wrong_address"),
         (Port.NODE, Cause.SILENT, "silent_node"),
         (Port.VALUES, Cause.CLOSED, "value_port_closed"),
+        (Port.VALUES, Cause.SILENT, "large_packets_lost"),
         (Port.REPLICA, Cause.CLOSED, "replica_port_closed"),
     ],
 )

@@ -237,9 +237,9 @@ def await_names(mesh: RealMesh, *names: str) -> None:
     eventually(look, f"{names} are members")
 
 
-def drop(mesh: RealMesh, rule: str) -> None:
-    """Let the firewall of a host drop new connections."""
-    text = f"table inet test {{ chain in {{ type filter hook input priority 0; {rule} tcp flags == syn drop; }}; }}"
+def drop(mesh: RealMesh, rule: str, packets: str = "tcp flags == syn") -> None:
+    """Let the firewall of a host drop new connections, or other packets."""
+    text = f"table inet test {{ chain in {{ type filter hook input priority 0; {rule} {packets} drop; }}; }}"
     subprocess.run([*mesh.command[:4], "nft", "-f", "-"], input=text, text=True, check=True, timeout=PATIENCE_S)
 
 
@@ -261,6 +261,17 @@ def test_ports_are_tried_in_both_directions_while_all_slots_are_busy(host: Host,
     assert found.keys() == {"port_closed", "value_port_closed"}
     assert found["port_closed"] == f"node c cannot reach node b at {B}:4700 (no answer)"
     assert found["value_port_closed"].startswith("node a and node b cannot fetch large values from node c")
+
+
+@STRESS
+@needs_program("nft")
+def test_path_that_drops_large_packets(host: Host) -> None:
+    start(a := host("a"), b := host("b"))
+    await_names(a, "a", "b")
+    drop(b, "tcp sport != 4700 tcp dport != 4700", "meta length gt 1400")
+    found = of_mesh(doctor(a))
+    assert found.keys() == {"large_packets_lost"}
+    assert found["large_packets_lost"].startswith("node b can connect to node a, but")
 
 
 @STRESS

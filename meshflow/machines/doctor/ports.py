@@ -101,20 +101,22 @@ def try_node(target: Target, dial: Dial | None) -> Failure | None:
     with closing(dial(target.address)) as link:
         if isinstance(status := status_of(target, link), Failure):
             return status
-        problem = _fetch_test_value(parse_address(target.address).host, link) if target.has_test_value else ""
-    return Failure(target.id, Port.VALUES, Cause.CLOSED, problem) if problem else None
+        return _fetch_test_value(target, link) if target.has_test_value else None
 
 
-def _fetch_test_value(host: str, link: Link) -> str:
-    connection = Connection()
+def _fetch_test_value(target: Target, link: Link) -> Failure | None:
+    connection, address = Connection(), parse_address(target.address)
+    failure = partial(Failure, target.id, Port.VALUES)
     try:
         offer = ask(link, lambda number: AskBlob(number, RunId(""), TEST_VALUE, is_for_store=False), ANSWER_S)
         if not isinstance(offer, BlobAt) or not offer.size_bytes:
-            return "the node opens no such port"
+            return failure(Cause.CLOSED, "the node opens no such port")
+        if closed := try_port(replace(target, address=str(replace(address, port=offer.port))), Port.VALUES):
+            return closed
         into = write_memory_file([])
-        receive = partial(connection.receive, host, offer.port, offer.ticket, offer.key, offer.size_bytes, into)
-        return "" if results_within(CONNECT_S, {0: receive}) else "no answer"
+        receive = partial(connection.receive, address.host, offer.port, offer.ticket, offer.key, offer.size_bytes, into)
+        return None if results_within(CONNECT_S, {0: receive}) else failure(Cause.SILENT)
     except (OSError, MeshflowError) as error:
-        return (getattr(error, "strerror", "") or str(error)).lower()
+        return failure(Cause.CLOSED, (getattr(error, "strerror", "") or str(error)).lower())
     finally:
         connection.abort()
