@@ -6,7 +6,7 @@ from typing import cast
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
 from meshflow.node.serve import _holders
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Endpoints, Member, Status
 
 JOINED = ("10.0.0.1:7000", "10.0.0.2:7000")
 
@@ -29,7 +29,9 @@ def test_members_with_the_store_are_asked() -> None:
 
 
 def test_seed_addresses_are_used_until_a_store_holder_is_known() -> None:
-    assert _holders(node_that_sees(), JOINED) == [f"tcp://{address}" for address in JOINED]
+    """First all at once, because they may be the addresses of one node, of which some drop packets."""
+    seeds = tuple(f"tcp://{address}" for address in JOINED)
+    assert _holders(node_that_sees(), JOINED) == [Endpoints(None, seeds), *seeds]
 
 
 def test_members_without_store_are_not_asked_while_holder_is_dead() -> None:
