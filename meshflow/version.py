@@ -2,6 +2,6 @@
 
 __version__ = "0.2.0.dev0"
 
-BUILD = 8
+BUILD = 9
 """Increased with each change after which older nodes may be unable to manage runs or run jobs. Version 0.1.0 has 3; 0:
 nodes without this number."""

@@ -18,6 +18,27 @@ _NAME_BYTES = 16
 _FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
 
 
+class _Descriptor:
+    """Closes a descriptor at its own end. A memory file cannot do that: while its `__del__` runs, other threads still
+    find it by weak references."""
+
+    __slots__ = ("fileno",)
+
+    def __init__(self, fileno: int) -> None:
+        self.fileno = fileno
+        MemoryFile.open_count += 1
+
+    def close(self) -> None:
+        fileno, self.fileno = self.fileno, -1
+        if fileno >= 0:
+            MemoryFile.open_count -= 1
+            os.close(fileno)
+
+    def __del__(self) -> None:
+        with suppress(OSError, TypeError, AttributeError):  # At the end of the program, globals may be None.
+            self.close()
+
+
 class MemoryFile:
     """A large value in a file, beginning at `offset`. The descriptor belongs to this memory file. If it is a part of
     another memory file, that one owns the descriptor, and keeps it open as long as any part exists."""
@@ -28,8 +49,7 @@ class MemoryFile:
         self.fileno = fileno
         self.offset = offset
         self._size_bytes = size_bytes
-        self._whole = whole
-        MemoryFile.open_count += whole is None
+        self._owner = _Descriptor(fileno) if whole is None else whole
 
     def __len__(self) -> int:
         return self._size_bytes
@@ -102,14 +122,9 @@ class MemoryFile:
 
     def close(self) -> None:
         """Close the file. A process that has received its descriptor can still use it."""
-        fileno, self.fileno = self.fileno, -1
-        if fileno >= 0 and self._whole is None:
-            MemoryFile.open_count -= 1
-            os.close(fileno)
-
-    def __del__(self) -> None:
-        with suppress(OSError, TypeError):
-            self.close()
+        self.fileno = -1
+        if isinstance(self._owner, _Descriptor):
+            self._owner.close()
 
 
 def _truncated_error(read_bytes: int, memory_file: MemoryFile) -> OSError:

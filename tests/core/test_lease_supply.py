@@ -296,6 +296,24 @@ def test_client_close_ends_all_leased_calls() -> None:
     assert calling.caller.is_idle
 
 
+def test_call_that_cannot_be_sent_fails_at_the_third_try_and_the_next_one_does_not() -> None:
+    calling = Leased()
+    bad, good = calling.add(b"bad", b"good")
+    for count in range(1, 4):
+        calling.grant(ANN, count, count - 1)
+        (job,) = calling.jobs(ANN)
+        assert calling.caller.lease_opened(job.attempt.task, 0.0)
+        calling.flush()
+        assert calling.pop_ended() == []
+        for feed in sorted(calling.fed.pop(job.attempt.task), key=lambda feed: feed.calls != (bad,)):
+            calling.caller.not_sent(feed, "bad file descriptor")
+        calling.report(ANN, done(job.attempt))
+    (ended,) = calling.pop_ended()
+    assert ended.calls == (bad,)
+    assert ended.reason == "it could not be sent (bad file descriptor), which has happened to it 3 times"
+    assert (calling.caller.counts, good.loss_count) == ((0, 1), 0)
+
+
 # --- bounds ---
 
 

@@ -95,3 +95,18 @@ def test_memory_files_are_released_with_their_calls() -> None:
 def test_small_kept_values_round_trip() -> None:
     assert arguments(dump_arguments((KeptValue([1, 2]), KeptValue(None)))) == ([1, 2], None)
     assert "list" in repr(KeptValue([1, 2]))
+
+
+def test_a_file_that_is_being_closed_is_not_shared(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The thread of the client drops the file of an ended call while the program submits the same array."""
+    value, close, later = numpy.ones(LARGE_BYTES // 4), os.close, []
+    first = [dump_arguments((value,)) for _ in range(2)]
+
+    def submit_meanwhile(fileno: int) -> None:
+        monkeypatch.undo()
+        close(fileno)
+        later.append(dump_arguments((value,)))
+
+    monkeypatch.setattr(os, "close", submit_meanwhile)
+    first.clear()
+    assert arguments(later[0].flatten())[0].all()

@@ -231,13 +231,13 @@ def test_failure_to_send_to_lease_drops_lease_and_thread_survives(
     """As when the program has no descriptors left."""
     thread = Settled(start()).thread
     made, _ = call()
-    told: list[int] = []
+    told: list[object] = []
 
     def refuse(*_: object) -> None:
         raise OSError(24, "Too many open files")
 
     monkeypatch.setattr(thread._lease_socket, "feed", refuse)
     monkeypatch.setattr(thread._lease_socket, "hang_up", told.append)
-    monkeypatch.setattr(thread._caller.lease_supply, "disconnected", told.append)
+    monkeypatch.setattr(thread._caller, "not_sent", lambda feed, problem: told.append(problem))
     thread._perform([SendCalls(5, 1, (made,), b"")])
-    assert told == [5, 5]
+    assert told == ["[Errno 24] Too many open files", 5]

@@ -202,6 +202,18 @@ class Caller:
         elif calls:
             self.ended.append(CallResults(calls[reported_count:], results=tuple(results[reported_count:])))
 
+    def not_sent(self, feed: SendCalls, problem: str) -> None:
+        """A packet could not be sent, so its lease ends. Its calls are sent again, unless this happens too often."""
+        is_first = self._leases.is_open(feed.lease)
+        self.lease_supply.disconnected(feed.lease)
+        calls = self.lease_supply.withdraw(feed)
+        if is_first and len(calls) == 1:
+            self._lose(calls, f"it could not be sent ({problem})")
+            return
+        for call in calls if is_first else ():
+            call.is_alone = True
+        self._waiting.requeue(calls)
+
     def _lease_ended(self, node: NodeId, report: Finished) -> None:
         started = self._take(report.attempt.task)
         if report.state is State.COMPLETED:

@@ -72,6 +72,12 @@ class LeaseSupply:
             self._calls.line(calls[0].function).out_count -= 1
             self._calls.requeue(calls)
 
+    def withdraw(self, feed: SendCalls) -> tuple[Call, ...]:
+        """Remove a packet that its lease has not received, and return its calls."""
+        self.leases.remove(feed.lease, (feed.packet,))
+        self._calls.line(feed.calls[0].function).out_count -= 1
+        return feed.calls
+
     def ended(self, lease: int) -> tuple[Call, ...]:
         """A lease has ended. Returns the calls that its process had started and not answered."""
         self.recall(lease)

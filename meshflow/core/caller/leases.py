@@ -203,8 +203,11 @@ class Leases:
 
     def recall(self, number: int) -> list[tuple[Call, ...]]:
         """Take back the packets that a lease has not started, and return their calls."""
-        lease = self._leases[number]
-        recalled = dict.fromkeys(self._control.take_back(number))
+        return self.remove(number, self._control.take_back(number))
+
+    def remove(self, number: int, packets: Sequence[int]) -> list[tuple[Call, ...]]:
+        """Forget packets that a lease will not start, and return their calls."""
+        lease, recalled = self._leases[number], dict.fromkeys(packets)
         calls = [packet.calls for packet in lease.packets if packet.number in recalled]
         lease.packets = deque(packet for packet in lease.packets if packet.number not in recalled)
         lease.work_s = sum(packet.work_s for packet in lease.packets)
@@ -244,6 +247,10 @@ class Leases:
         for lease in idle:
             lease.is_ending = True
         return [lease.number for lease in idle]
+
+    def is_open(self, number: int) -> bool:
+        """Whether a lease gets further calls."""
+        return self._leases[number].is_open
 
     def is_busy(self, number: int) -> bool:
         """Whether a lease has calls."""

@@ -433,8 +433,8 @@ class ClientLoop:
         arguments = [call.data for call in feed.calls]
         try:
             self._lease_socket.feed(feed.lease, feed.packet, feed.calls[0].function.digest, feed.code, arguments)
-        except OSError:  # This is like a closed connection: after the report of its node, its calls are made again.
-            self._caller.lease_supply.disconnected(feed.lease)
+        except OSError as problem:
+            self._caller.not_sent(feed, str(problem))
             self._lease_socket.hang_up(feed.lease)
 
     def _perform(self, effects: Sequence[Effect | SendCalls | EndLease]) -> None:
