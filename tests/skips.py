@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from meshflow.testing.lab.hosts import unavailable_reason
 from tests.patience import IS_LONG, IS_STRESS
 
 REMEDIES = {
@@ -66,6 +67,12 @@ def needs_library(module: str) -> str:
 def needs_program(name: str) -> pytest.MarkDecorator:
     """Skips a test unless this program is in the path."""
     return pytest.mark.skipif(shutil.which(name) is None, reason=needs(name))
+
+
+def need_lab() -> None:
+    """Skips the test if hosts cannot have namespaces here."""
+    if reason := unavailable_reason():
+        pytest.skip(needs("namespaces", reason))
 
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=needs("root"))

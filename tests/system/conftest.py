@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
+from meshflow.testing.lab.hosts import Lab
+from tests.skips import need_lab
 from tests.system.network import ADDRESSES, hosts, three_hosts
 from tests.system.real_mesh import RealMesh, running
 
@@ -18,6 +20,7 @@ __all__ = [
     "calm_pair",
     "client",
     "hosts",
+    "lab",
     "make_mesh",
     "mesh",
     "pair",
@@ -29,6 +32,14 @@ MakeMesh = Callable[..., RealMesh]
 
 FIRST = f"{ADDRESSES[0]}:7411"
 """Where the first of two hosts is joined."""
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[Lab]:
+    """A lab without hosts. All of them see `tmp_path`."""
+    need_lab()
+    with Lab(tmp_path / "lab") as made:
+        yield made
 
 
 @pytest.fixture

@@ -1,0 +1,4 @@
+"""Several hosts on one machine, for tests, benchmarks and chaos.
+
+`spaces` holds the namespaces of one host, `hosts` makes a lab of hosts on a switch, and `nodes` starts a mesh in it.
+"""
