@@ -22,6 +22,7 @@ QUESTIONS = (
 LONG_QUESTIONS = (
     "blobs",
     "calls",
+    "four_hosts",
     "huge_results",
     "lost_hosts",
     "membership",

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from importlib.metadata import distributions
 from pathlib import Path
 
+from benchmarks import ray_start
 from benchmarks.measure import ROOT, Figure, Report, seconds_of
 
 _ROUNDS = 2
@@ -27,11 +28,7 @@ _PATIENCE_S = 120.0
 _REASON = "the lamp is cold"
 _PORT = 8491
 _STEPS = ("installed", "first result", "reason of a failure", "first page")
-_APART = (
-    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"),
-    *("sh", "-c", 'ip link set lo up && "$@"; exit $?', "sh"),
-)
-_NO_STATISTICS = {"RAY_USAGE_STATS_ENABLED": "0", "PREFECT_SERVER_ANALYTICS_ENABLED": "false", "DO_NOT_TRACK": "1"}
+_NO_STATISTICS = {"PREFECT_SERVER_ANALYTICS_ENABLED": "false", "DO_NOT_TRACK": "1"}
 
 _OURS = """
 from meshflow import task, workflow
@@ -185,7 +182,7 @@ def _first_steps(name: str, folder: Path) -> dict[str, float | str]:
         installed_s = seconds_of(install)
     except subprocess.CalledProcessError:
         return {"installed": "pip has failed"}
-    command = [*_APART, sys.executable, "-m", "benchmarks.first_minute", name, str(folder)]
+    command = [*ray_start.APART, sys.executable, "-m", "benchmarks.first_minute", name, str(folder)]
     return {"installed": installed_s, **json.loads(subprocess.check_output(command, cwd=ROOT))}
 
 
@@ -194,11 +191,10 @@ def _used(system: _System, folder: Path) -> dict[str, float | str]:
     binaries = folder / "venv" / "bin"
     environment = {
         "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}",
-        "HOME": str(folder),
         "PYTHONPATH": str(folder),
         "MESHFLOW_RUNTIME_DIR": f"{folder}/run",
         "MESHFLOW_STATE_DIR": f"{folder}/state",
-        "RAY_TMPDIR": str(folder),
+        **ray_start.environment(folder),
         **_NO_STATISTICS,
     }
 

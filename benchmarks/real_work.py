@@ -19,6 +19,7 @@ from functools import partial
 from importlib.util import find_spec
 
 from benchmarks.measure import ROOT, Figure, Report, answer, show
+from benchmarks.ray_start import APART
 from benchmarks.systems import OURS, NotAvailable, in_rounds, run
 
 FOLDER = ROOT / "benchmarks" / "real"
@@ -117,7 +118,8 @@ def _measured(system: System, kind: str) -> dict:
     with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as folder:
         own = ("HOME", "TMPDIR", "XDG_CONFIG_HOME", "MESHFLOW_STATE_DIR", "MESHFLOW_RUNTIME_DIR")
         environ = {**dict.fromkeys(own, folder), "PYTHONUSERBASE": site.getuserbase(), "PYTHONPATH": str(ROOT)}
-        output = run([sys.executable, str(FOLDER / system.file), kind, *system.arguments], _MEASURE_S, environ)
+        command = [sys.executable, str(FOLDER / system.file), kind, *system.arguments]
+        output = run([*(APART if system.module == "ray" else ()), *command], _MEASURE_S, environ)
     for line in reversed(output.splitlines()):
         if line.startswith('{"version"'):
             return json.loads(line)

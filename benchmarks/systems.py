@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.measure import ROOT
+from benchmarks.ray_start import APART
 
 _INSTALL_S = 900.0
 _TAIL_CHARS = 300
@@ -93,12 +94,18 @@ def measured(peer: Peer, module: str, *arguments: str, timeout_s: float) -> dict
         NotAvailable: the peer cannot be started, or takes too long.
     """
     print(f"measuring {peer.name}", flush=True)
-    python = _environment(peer) / "bin" / "python"
+    python = python_of(peer)
     path = os.pathsep.join((str(python.parent), os.environ.get("PATH", os.defpath)))
     environ = {"PYTHONPATH": str(ROOT), "PATH": path}
-    output = run([str(python), "-m", f"benchmarks.peer.{module}", *arguments], timeout_s, environ)
+    command = [*(APART if peer is RAY else ()), str(python), "-m", f"benchmarks.peer.{module}", *arguments]
+    output = run(command, timeout_s, environ)
     answer: dict[str, Any] = json.loads(output.splitlines()[-1])
     return answer
+
+
+def python_of(peer: Peer) -> Path:
+    """The interpreter of the environment that `set_up` makes."""
+    return _environment(peer) / "bin" / "python"
 
 
 def _environment(peer: Peer) -> Path:

@@ -2,13 +2,13 @@
 ("Anti-pattern: Calling ray.get in a loop harms parallelism"). Large arguments are put into shared memory by Ray itself.
 """
 
-import ray
+from types import ModuleType
 
+from benchmarks import ray_start
 from benchmarks.peer import calling
 
 
-def main() -> None:
-    ray.init(num_cpus=calling.SLOTS, include_dashboard=False, log_to_driver=False, logging_level="ERROR")
+def main(ray: ModuleType) -> None:
     same = ray.remote(calling.same)
     calling.report(
         calling.System(
@@ -17,7 +17,7 @@ def main() -> None:
             call_each=lambda values: ray.get([same.remote(each) for each in values]),
         )
     )
-    ray.shutdown()
 
 
-main()
+with ray_start.started(num_cpus=calling.SLOTS) as module:
+    main(module)

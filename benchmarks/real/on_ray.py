@@ -2,19 +2,19 @@
 model.
 """
 
-import os
 from contextlib import contextmanager
 from functools import cache
-from pathlib import Path
 
 from harness import SLOTS, report
 
-# Loopback only, as is the default on other platforms.
-os.environ.update(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0")
+from benchmarks import ray_start
 
-import ray
 
-remote = cache(ray.remote)
+@cache
+def remote(function):
+    import ray
+
+    return ray.remote(function)
 
 
 def call(function, *arguments):
@@ -42,52 +42,47 @@ class Model:
 
 
 class System:
-    version = ray.__version__
     _model = None
+
+    def __init__(self, ray):
+        self.version, self._get = ray.__version__, ray.get
 
     def real(self, seed):
         import science
 
         rows = call(science.table, seed)
-        return ray.get(call(summary, *[call(science.fit, part, rows) for part in science.PARTS]))
+        return self._get(call(summary, *[call(science.fit, part, rows) for part in science.PARTS]))
 
     def pair(self, number):
-        return ray.get(call(same, call(same, number)))
+        return self._get(call(same, call(same, number)))
 
     def burst(self, numbers):
-        return ray.get([call(same, call(same, number)) for number in numbers])
+        return self._get([call(same, call(same, number)) for number in numbers])
 
     def model(self, number):
         self._model = self._model or call(Model)
-        return ray.get(self._model.predict.remote(number))
+        return self._get(self._model.predict.remote(number))
 
     def frames(self):
         from arrays import FRAMES, correct, load, total
 
-        return ray.get([call(total, call(correct, call(load, number))) for number in FRAMES])
+        return self._get([call(total, call(correct, call(load, number))) for number in FRAMES])
 
     def to_task(self):
         from arrays import large, total
 
-        return ray.get(call(total, call(large)))
+        return self._get(call(total, call(large)))
 
     def to_program(self):
         from arrays import large
 
-        return ray.get(call(large))
+        return self._get(call(large))
 
 
 @contextmanager
 def started():
-    # Without this file, Ray asks the metadata services of clouds where it runs, even if its statistics are off.
-    if Path.home() != Path(os.environ.get("TMPDIR", "")):
-        raise SystemExit("start this by `python -m benchmarks.real_work`, which gives it a temporary home")
-    (Path.home() / "ray_bootstrap_config.yaml").write_text("provider: {type: local}\n")
-    ray.init(address="local", num_cpus=SLOTS, include_dashboard=False, log_to_driver=False, logging_level="ERROR")
-    try:
-        yield System()
-    finally:
-        ray.shutdown()
+    with ray_start.started(num_cpus=SLOTS) as ray:
+        yield System(ray)
 
 
 if __name__ == "__main__":
