@@ -70,6 +70,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
+from meshflow.store.value_files import ValueFiles
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.process_tree import SIGNAL_SPREAD_S
 from meshflow.values.blobs import Blobs, MissingInputs
@@ -103,6 +104,7 @@ class NodeLoop:
         loop: asyncio.AbstractEventLoop,
         keys: KeyRing,
         shelf: Shelf,
+        value_files: Callable[[], ValueFiles | None] = lambda: None,
     ) -> None:
         self.node = node
         self.transport = transport
@@ -123,7 +125,7 @@ class NodeLoop:
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
         self._storage = storage(self._store_state)
-        self._large = LargeValues(self._storage, node.backlog, loop)
+        self._large = LargeValues(self._storage, node.backlog, loop, value_files)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
         self._cache = ResultCache(self._storage, self._supervisor)

@@ -244,7 +244,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     shelf = Shelf(
         options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
     )
-    shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf)
+    shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf, locator.value_files)
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_run_end = monitoring.ended

@@ -23,7 +23,8 @@ from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import Store
 from meshflow.store.host_file import own_file
 from meshflow.store.location import EMBEDDED_FILE, Location, is_automatic, note_location, read_location
-from meshflow.store.open import open_store, store_name
+from meshflow.store.open import is_mongo, open_store, sqlite_path, store_name
+from meshflow.store.value_files import ValueFiles
 
 if TYPE_CHECKING:
     from meshflow.core.membership.membership import MemberFields
@@ -86,6 +87,13 @@ class StoreLocator:
         generation = self._answered_generation if self._answered_generation == self._location.generation else 0
         offer = self._manager.offer if self._manager is not None and self._location.replica_set else None
         return {"store": name, "has_store": not self.is_borrowing, "store_generation": generation, "replica": offer}
+
+    def value_files(self) -> ValueFiles | None:
+        """The files of the store, if it is an SQLite file of this host."""
+        url = self._options.url.strip()
+        if not self._uses_embedded or is_mongo(url) or url == "memory:":
+            return None
+        return ValueFiles(sqlite_path(url, self._state / EMBEDDED_FILE))
 
     def open_early(self) -> Store | None:
         """Open the store of the URL, or the embedded one, for the first `open`; None: the node uses neither.
@@ -234,6 +242,8 @@ class StoreLocator:
 
     def _take_runs_along(self, store: Store, location: Location) -> None:
         if self._left is None:
+            if location.generation:
+                self._moved()  # Removes the files that a killed move has left.
             return
         from meshflow.store.export import import_items
         from meshflow.store.sqlite_export import export_file

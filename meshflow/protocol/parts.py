@@ -12,7 +12,7 @@ Invariants:
 from collections.abc import Callable, Generator, Sequence
 from typing import TypeVar
 
-from meshflow.ids import RunId
+from meshflow.ids import RunId, is_calls
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request
 from meshflow.protocol.structs import Struct
 
@@ -54,6 +54,12 @@ class Head(Struct):
         for start in range(0, self.size_bytes, PART_BYTES):
             left_bytes = self.size_bytes - start
             yield f"{self.name}/{left_bytes}{SUFFIX}", start, min(left_bytes, PART_BYTES)
+
+
+def is_in_parts(run: RunId, size_bytes: int) -> bool:
+    """Whether a value of this run is stored in parts. Results of calls always are, so that a client can read them in
+    messages."""
+    return size_bytes > MAX_WHOLE_BYTES or is_calls(run)
 
 
 def parse_head(answer: Answer) -> Head | None:

@@ -156,6 +156,22 @@ class CopyBlob(Struct, tag=115):
     key: str
 
 
+class PutFile(Struct, tag=170):
+    """As `PutBlob`, for a value that a node has written to a file of its own embedded store (`store/value_files.py`).
+    Answer: bool, False if the store has no such file."""
+
+    run: RunId
+    key: str
+    name: str
+
+
+class FindFile(Struct, tag=171):
+    """Answer: the name of the file that has this blob, or False if it is in none."""
+
+    run: RunId
+    key: str
+
+
 class CopyDocument(Struct, tag=116):
     """Give the workflow run `run` a document whose data section is a copy of that of the workflow run `source`; its
     meta section is empty. A document that is there already is kept. Answer: bool, False if `source` has no document."""
@@ -322,6 +338,8 @@ Request = (
     | PutBlob
     | GetBlob
     | CopyBlob
+    | PutFile
+    | FindFile
     | CopyDocument
     | CreateDocument
     | GetField

@@ -32,6 +32,7 @@ from meshflow.store.mongo import Fence, check_fits
 from meshflow.store.sqlite import SqliteStore
 from meshflow.store.sqlite_export import export_file
 from meshflow.store.sqlite_move import moved_to, moving
+from meshflow.store.value_files import ValueFiles
 from meshflow.system.durable_files import sync_folder
 
 _START_S = 90.0
@@ -227,6 +228,8 @@ def _files_of(path: Path) -> list[Path]:
 def _remove(path: Path) -> None:
     for file in (*_files_of(path), path.with_name(f"{path.name}.lock")):
         file.unlink(missing_ok=True)
+    with suppress(FileNotFoundError):
+        ValueFiles(path).folder.rmdir()
 
 
 def _set_aside(path: Path) -> None:
@@ -234,6 +237,9 @@ def _set_aside(path: Path) -> None:
     if moved_to(path) is not None:
         for file in _files_of(path):
             file.unlink(missing_ok=True)
-    for file, kept in zip(_files_of(path), _files_of(path.with_stem(f"store-{time.time():.0f}")), strict=True):
+        return
+    aside = path.with_stem(f"store-{time.time():.0f}")
+    folders = ValueFiles(path).folder, ValueFiles(aside).folder
+    for file, kept in (folders, *zip(_files_of(path), _files_of(aside), strict=True)):
         with suppress(FileNotFoundError):
             file.rename(kept)

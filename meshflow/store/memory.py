@@ -19,6 +19,7 @@ from meshflow.protocol.requests import (
     CreateRun,
     CreateScheduled,
     ExtendField,
+    FindFile,
     ForgetNode,
     GetBlob,
     GetField,
@@ -27,6 +28,7 @@ from meshflow.protocol.requests import (
     LoadRun,
     PauseRun,
     PutBlob,
+    PutFile,
     ReadLog,
     ReadOutput,
     Refused,
@@ -172,6 +174,8 @@ class MemoryStore:
                 return len(expired)
             case Sweep():
                 return self._sweep()
+            case PutFile() | FindFile():
+                return False
             case _:
                 assert_never(request)
 

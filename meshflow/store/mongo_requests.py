@@ -36,6 +36,7 @@ from meshflow.protocol.requests import (
     CreateRun,
     CreateScheduled,
     ExtendField,
+    FindFile,
     ForgetNode,
     GetBlob,
     GetField,
@@ -44,6 +45,7 @@ from meshflow.protocol.requests import (
     LoadRun,
     PauseRun,
     PutBlob,
+    PutFile,
     ReadLog,
     ReadOutput,
     Refused,
@@ -249,6 +251,8 @@ class MongoRequests:
                 return self._nodes.remove({"seen_at": {"$lt": before}})
             case Sweep():
                 return self._removals.sweep()
+            case PutFile() | FindFile():
+                return False
             case _:
                 assert_never(request)
 

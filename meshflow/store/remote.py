@@ -17,7 +17,17 @@ from typing import Protocol
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.member import Destination
-from meshflow.protocol.requests import Answer, CreateDocument, CreateRun, ExtendField, Refused, Request, SetFields
+from meshflow.protocol.requests import (
+    Answer,
+    CreateDocument,
+    CreateRun,
+    ExtendField,
+    FindFile,
+    PutFile,
+    Refused,
+    Request,
+    SetFields,
+)
 from meshflow.store.document import items_to_set, new_section, sections_to_create, values_to_add
 from meshflow.store.values import Refusal
 
@@ -82,7 +92,7 @@ class RemoteStore:
             StoreUnavailable: no node with the store answered. Some of the requests may have been performed.
             TooLargeForMesh: a request or its answer is too large for a message. The requests before it were performed.
         """
-        return perform_valid(self._perform, requests)
+        return perform_valid(self._perform, requests, only_local=(PutFile, FindFile))
 
     def _perform(self, requests: Sequence[Request]) -> list[Answer]:
         if not requests:
@@ -127,9 +137,13 @@ class RemoteStore:
         self._call.close()
 
 
-def perform_valid(perform: Callable[[Sequence[Request]], list[Answer]], requests: Sequence[Request]) -> list[Answer]:
-    """The answers to `requests`. Those with values that no store accepts are refused, and `perform` gets the others."""
-    refused = {index: reason for index, request in enumerate(requests) if (reason := _refusal(request))}
+def perform_valid(
+    perform: Callable[[Sequence[Request]], list[Answer]], requests: Sequence[Request], only_local: tuple[type, ...] = ()
+) -> list[Answer]:
+    """The answers to `requests`. Those with values that no store accepts are refused, those of the kinds `only_local`
+    are answered with False, and `perform` gets the others."""
+    reasons = (False if isinstance(request, only_local) else _refusal(request) for request in requests)
+    refused = {index: reason for index, reason in enumerate(reasons) if reason is not None}
     answers = iter(perform([request for index, request in enumerate(requests) if index not in refused]))
     return [refused[index] if index in refused else next(answers) for index in range(len(requests))]
 

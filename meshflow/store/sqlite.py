@@ -1,4 +1,4 @@
-"""The embedded store: one SQLite file that all nodes and clients of a host share.
+"""The embedded store: one SQLite file that all nodes and clients of a host share, and files for large values.
 
 A batch is one transaction, so all its requests need only one sync of the disk. Processes that write take turns at the
 beginning of a batch. Batches that only read need no lock, and see the store as it was when they started.
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, assert_never
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
-from meshflow.ids import NodeId, RunId, workflow_of
-from meshflow.protocol import parts, wire
+from meshflow.ids import NodeId, workflow_of
+from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.requests import (
     Answer,
@@ -28,6 +28,7 @@ from meshflow.protocol.requests import (
     CreateRun,
     CreateScheduled,
     ExtendField,
+    FindFile,
     ForgetNode,
     GetBlob,
     GetField,
@@ -36,6 +37,7 @@ from meshflow.protocol.requests import (
     LoadRun,
     PauseRun,
     PutBlob,
+    PutFile,
     ReadLog,
     ReadOutput,
     Refused,
@@ -55,7 +57,6 @@ from meshflow.store.base import BUSY_S, Asks, perform_with_follow_ups
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,
-    VALUE_BLOBS,
     dag_runs_of,
     escape_surrogates,
     is_waiting,
@@ -64,16 +65,15 @@ from meshflow.store.rules import (
     outranked_by,
     with_pause,
 )
+from meshflow.store.sqlite_blobs import SqliteBlobs
 from meshflow.store.sqlite_document import SqliteDocuments
 from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, connect, store_error
 from meshflow.store.sqlite_lock import WriteLock
 from meshflow.store.sqlite_removals import SqliteRemovals
+from meshflow.store.value_files import ValueFiles
 from meshflow.store.values import Refusal, check_blob
 
-_RESERVED_BYTES = 256 * 1024 * 1024
-"""The room on the disk that values in parts must leave, so that the logs of runs can still be written."""
-
-_READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
+_READS = (LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes)
 
 # The record as it was created, encoded, followed by the values that are used in searches or change later.
 _COLUMNS = ("run", "parent", "workflow", "created_at", "start_at", "created", *PROGRESS)
@@ -100,7 +100,7 @@ class SqliteStore:
         self._path = path.expanduser().absolute()
         self._busy_s = busy_s
         self._write_lock = WriteLock(self._path, busy_s)
-        self._session: _Session | None = _Session(connect(self._path, busy_s), self._log_inode())
+        self._session: _Session | None = self._connect()
         self._inode = self._path.stat().st_ino
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
@@ -119,7 +119,10 @@ class SqliteStore:
             if is_read:
                 return self._open_session().perform("BEGIN", asks)
             with self._write_lock.hold():
-                return self._open_session().perform("BEGIN IMMEDIATE", asks)
+                session = self._open_session()
+                answers = session.perform("BEGIN IMMEDIATE", asks)
+                session.collect()
+                return answers
         except BaseException as problem:
             # After any error, closing ends the transaction. The next batch begins with the current state of the file.
             self.close()
@@ -130,6 +133,8 @@ class SqliteStore:
         match problem:
             case sqlite3.Error():
                 raise store_error(self._path, problem) from problem
+            case OSError():
+                raise StoreUnavailable(f"a file of the store {self._path} cannot be read: {problem}") from problem
             case PeerError():
                 raise StoreRefusal(
                     f"the store {self._path} contains data that cannot be read ({problem}); "
@@ -165,8 +170,11 @@ class SqliteStore:
             self._session.save()
             self.close()
         if self._session is None:
-            self._session = _Session(connect(self._path, self._busy_s), self._log_inode())
+            self._session = self._connect()
         return self._session
+
+    def _connect(self) -> "_Session":
+        return _Session(connect(self._path, self._busy_s), self._log_inode(), ValueFiles(self._path))
 
     def _log_inode(self) -> int:
         """The inode of the write-ahead log; 0: there is none."""
@@ -179,9 +187,10 @@ class SqliteStore:
 class _Session:
     """Performs requests on an open connection."""
 
-    def __init__(self, connection: sqlite3.Connection, log_inode: int) -> None:
+    def __init__(self, connection: sqlite3.Connection, log_inode: int, files: ValueFiles) -> None:
         self.log_inode = log_inode
         self._connection = connection
+        self._blobs = SqliteBlobs(connection, files)
         self._documents = SqliteDocuments(connection)
         self._removals = SqliteRemovals(connection, self._documents)
 
@@ -202,6 +211,12 @@ class _Session:
         self._documents.clear_cache()
         return answers
 
+    def collect(self) -> None:
+        """Remove the files that are no longer needed. The batch before is committed, whatever happens here."""
+        if self._blobs.may_have_garbage:
+            with suppress(sqlite3.Error, OSError):
+                self._blobs.collect()
+
     def _perform(self, request: Request) -> Answer:
         try:
             return self._answer(request)
@@ -221,12 +236,15 @@ class _Session:
             case ReadLog():
                 return self._read_log(request)
             case GetBlob(run, key):
-                rows = self._select("SELECT data FROM blobs WHERE run = ? AND key = ?", workflow_of(run), key)
-                return rows[0][0] if rows else None
+                return self._blobs.get(workflow_of(run), key)
             case PutBlob(run, key, data):
-                return self._put_blob(workflow_of(run), key, data)
+                return self._blobs.put(workflow_of(run), key, data)
             case CopyBlob():
-                return self._copy_blob(request)
+                return self._blobs.copy(request)
+            case PutFile(run, key, name):
+                return self._blobs.put_file(workflow_of(run), key, name)
+            case FindFile(run, key):
+                return self._blobs.file_name(workflow_of(run), key) or False
             case CopyDocument():
                 return self._documents.copy(request)
             case CreateDocument(run, tokens=tokens):
@@ -250,7 +268,7 @@ class _Session:
             case PauseRun():
                 return self._pause(request)
             case RemoveDocument(run):
-                self._change("DELETE FROM blobs WHERE run = ? AND key >= ? AND key < ?", run, *VALUE_BLOBS)
+                self._blobs.remove_values(run)
                 return self._documents.remove(run)
             case ReadOutput():
                 return self._read_output(request)
@@ -270,7 +288,9 @@ class _Session:
             case RemoveNodes(before):
                 return self._connection.execute("DELETE FROM nodes WHERE seen_at < ?", (before,)).rowcount
             case Sweep():
-                return self._removals.sweep()
+                swept = self._removals.sweep()
+                self._blobs.may_have_garbage |= swept.is_done
+                return swept
             case _:
                 assert_never(request)
 
@@ -294,7 +314,7 @@ class _Session:
         if sections is not None:
             self._documents.create(run, sections)
         for key, data in request.blobs.items():
-            self._put_blob(run, key, data)
+            self._blobs.put(run, key, data)
         return True
 
     def _records(self, condition: str, parameters: Sequence[object]) -> tuple[RunRecord, ...]:
@@ -359,7 +379,7 @@ class _Session:
         )
         return is_changed or bool(self._select(f"SELECT 1 FROM runs WHERE run = ? AND {IS_OPEN}", request.run))
 
-    # --- log, blobs, output, nodes ---
+    # --- log, output, nodes ---
 
     def _append(self, batch: Batch) -> bool:
         data = wire.encode(batch, is_sound=True)
@@ -381,41 +401,6 @@ class _Session:
                 rows.close()
                 break
         return log_answer(found, request)
-
-    def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
-        check_blob(key, data)
-        if data:
-            self._check_free_space(key)
-        return self._change(
-            "INSERT INTO blobs VALUES (?, ?, ?) ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",
-            run,
-            key,
-            data,
-        )
-
-    def _check_free_space(self, key: str) -> None:
-        """Raises Refusal if this is the key of a part, and the disk has no room for the rest of its value."""
-        if not (needed_bytes := parts.bytes_from(key)):
-            return
-        path = self._select("PRAGMA database_list")[0][2]
-        disk = os.statvfs(path)
-        unused_bytes = self._select("PRAGMA freelist_count")[0][0] * self._select("PRAGMA page_size")[0][0]
-        free_bytes = max(0, disk.f_bavail * disk.f_frsize + unused_bytes - _RESERVED_BYTES)
-        if needed_bytes > free_bytes:
-            raise Refusal(
-                f"it needs {needed_bytes} bytes in the store {path}, whose disk has room for {free_bytes}; make room, "
-                "for example with meshflow gc"
-            )
-
-    def _copy_blob(self, request: CopyBlob) -> bool:
-        if request.run == request.source:
-            return bool(self._select("SELECT 1 FROM blobs WHERE run = ? AND key = ?", request.run, request.key))
-        self._check_free_space(request.key)
-        return self._change(
-            "INSERT INTO blobs SELECT ?, key, data FROM blobs WHERE run = ? AND key = ?"
-            " ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",
-            *(request.run, request.source, request.key),
-        )
 
     def _write_output(self, request: WriteOutput) -> bool:
         self._change(

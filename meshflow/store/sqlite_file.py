@@ -23,6 +23,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.store.host_file import check_host
 from meshflow.store.lock_holder import describe_lock_holders
 from meshflow.store.rules import OPEN_STATES
+from meshflow.store.value_files import ValueFiles
 
 _APPLICATION_ID = 0x4D455346  # "MESF"; distinguishes a store from the files of other programs
 
@@ -208,6 +209,7 @@ def _migrate(connection: sqlite3.Connection, path: Path, migrations: Sequence[Se
             connection.execute(statement)
     if version == 0:
         connection.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
+        ValueFiles(path).set_aside()
     connection.execute(f"PRAGMA user_version = {len(migrations)}")
     connection.execute("COMMIT")
 

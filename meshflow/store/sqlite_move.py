@@ -14,6 +14,7 @@ from meshflow.store.base import BUSY_S
 from meshflow.store.location import Location
 from meshflow.store.sqlite_file import MOVED_VERSION, connect, store_error
 from meshflow.store.sqlite_lock import WriteLock
+from meshflow.store.value_files import ValueFiles
 
 
 @contextmanager
@@ -32,6 +33,7 @@ def moving(path: Path) -> Iterator[Callable[[Location], None]]:
         connection.execute("INSERT INTO location VALUES (?)", (msgspec.json.encode(location),))
         connection.execute(f"PRAGMA user_version = {MOVED_VERSION}")
         connection.execute("COMMIT")
+        ValueFiles(path).collect(())
 
     try:
         with WriteLock(path, BUSY_S).hold(), closing(connect(path, BUSY_S)) as connection:
@@ -42,9 +44,12 @@ def moving(path: Path) -> Iterator[Callable[[Location], None]]:
 
 
 def moved_to(path: Path) -> Location | None:
-    """Where the content of a store has gone; None: nowhere, or the file cannot be read."""
+    """Where the content of a store has gone; None: nowhere, or the file cannot be read. If the mover could not remove
+    the files of its values, this does."""
     try:
         with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=rw", uri=True, timeout=0)) as connection:
-            return msgspec.json.decode(connection.execute("SELECT json FROM location").fetchone()[0], type=Location)
+            location = msgspec.json.decode(connection.execute("SELECT json FROM location").fetchone()[0], type=Location)
     except sqlite3.Error:
         return None
+    ValueFiles(path).collect(())
+    return location

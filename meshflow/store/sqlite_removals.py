@@ -20,6 +20,7 @@ from typing import Any
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
 from meshflow.store.rules import SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
+from meshflow.store.sqlite_blobs import SIZE
 from meshflow.store.sqlite_document import SqliteDocuments
 from meshflow.store.sqlite_file import IS_OPEN
 
@@ -32,14 +33,14 @@ _VACUUMED_PAGES = 2048
 _INCREMENTAL = 2  # the answer of PRAGMA auto_vacuum
 
 _TABLES = (
-    ("log", "rowid", "batch", "run DESC, seq DESC"),
-    ("output", "rowid", "data", "run"),
-    ("blobs", "rowid", "data", "run"),
-    ("fields", "rowid", "value", "run"),
-    ("large_values", "rowid", "data", "run"),
-    ("runs", "run", "created", "run"),
+    ("log", "rowid", "length(batch)", "run DESC, seq DESC"),
+    ("output", "rowid", "length(data)", "run"),
+    ("blobs", "rowid", SIZE, "run"),
+    ("fields", "rowid", "length(value)", "run"),
+    ("large_values", "rowid", "length(data)", "run"),
+    ("runs", "run", "length(created)", "run"),
 )
-"""The tables in the order of removal, each with the key of its rows and the column that takes the most space."""
+"""The tables in the order of removal, each with the key of its rows and their approximate size."""
 
 
 class SqliteRemovals:
@@ -132,11 +133,11 @@ class SqliteRemovals:
 
     def _remove_part(self, run: RunId, kind: str, max_rows: int, max_bytes: int) -> list[int]:
         """Remove rows of one table. Returns their sizes; empty if the run has no rows left."""
-        for table, key, data, order in _TABLES:
+        for table, key, size, order in _TABLES:
             if kind == "output" and table != "output":
                 continue
             rows = self._connection.execute(
-                f"SELECT {key}, length({data}) FROM {table} WHERE run >= ? AND run < ? ORDER BY {order} LIMIT ?",
+                f"SELECT {key}, {size} FROM {table} WHERE run >= ? AND run < ? ORDER BY {order} LIMIT ?",
                 (run, _end_of(run), max_rows),
             )
             keys: list[tuple[object]] = []

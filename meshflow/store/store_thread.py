@@ -28,6 +28,7 @@ from meshflow.protocol.requests import (
     Answer,
     Append,
     CreateScheduled,
+    FindFile,
     ForgetNode,
     GetBlob,
     GetField,
@@ -59,7 +60,7 @@ _MAX_PAUSE_S = 0.25
 _QUICK_CLOSE_S = 0.5
 
 _DISPOSABLE = (
-    *(LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes),
+    *(LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes),
     *(RegisterNode, ForgetNode, CreateScheduled, RemoveRun, RemoveOrphans, RemoveNodes, Sweep),
 )
 

@@ -15,26 +15,25 @@ from functools import partial
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.node import Node
-from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.ids import NO_NODE, NodeId, RunId, workflow_of
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
-from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import part_of, value_key
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import Value
-from meshflow.protocol.requests import Answer, GetBlob, Refused
+from meshflow.protocol.requests import Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import StoreThread
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values.exchange import Exchange
-from meshflow.values.large_values import Callback, LargeValues, is_in_parts
+from meshflow.values.large_values import Callback, LargeValues
 from meshflow.values.shelf import Shelf
 from meshflow.values.store_proxy import StoreProxy
+from meshflow.values.stored_values import Found, StoredValues
 from meshflow.values.ticket_port import AT_ONCE
 
 _AT_ONCE_BYTES = 256 * 1024 * 1024
@@ -48,10 +47,6 @@ class MissingInputs(Struct):
     """The blobs that no longer exist anywhere."""
     problem: str
     """The reason why an existing blob cannot be read; empty: all missing blobs are gone."""
-
-
-Found = MemoryFile | Refused | None
-"""A blob, or the reason why it cannot be read; None: it no longer exists."""
 
 
 class _Fetch(Struct, frozen=False):
@@ -76,16 +71,13 @@ class Blobs:
         self._node = node
         self._transport = transport
         self._shelf = shelf
-        self._storage = storage
-        self._large = large
         self._loop = loop
         self.exchange = Exchange(transport.me, transport.host, loop, self)
         """Exchanges blobs with other nodes."""
-        self._store_proxy = StoreProxy(node, self.exchange, transport.max_message_bytes - MARGIN_BYTES, loop)
+        proxy = StoreProxy(node, self.exchange, loop)
+        self._stored = StoredValues(node, storage, large, proxy, shelf, transport.max_message_bytes - MARGIN_BYTES)
         self._fetches: dict[str, _Fetch] = {}
         self._waiting: deque[_Fetch] = deque()
-        self._storing: dict[str, list[Callback]] = {}
-        """The blobs that are being saved in parts, and who waits for each. Owners repeat their requests meanwhile."""
         self._running_count = self._running_bytes = 0
 
     def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | MissingInputs], None]) -> None:
@@ -173,7 +165,7 @@ class Blobs:
 
     def new_file(self, size_bytes: int) -> MemoryFile:
         """An empty file for a blob of this size: in memory if there is room. Called in a thread."""
-        return write_memory_file([]) if self._shelf.has_room_for(size_bytes) else self._shelf.open_file()
+        return self._shelf.new_file(size_bytes)
 
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """Fetch a blob for another node, if this node has the store but not the blob: from its holder, or from the
@@ -192,23 +184,11 @@ class Blobs:
             log_problem(f"the large value {key!r} is lost, its file cannot be read: {problem}")
             then(False)
 
-    def _store(self, run: RunId, key: str, then: Callable[[Value | Refused], object]) -> None:
-        memory_file = self._shelf.find(key)
-        if memory_file is None:
+    def _store(self, run: RunId, key: str, then: Callback) -> None:
+        if (memory_file := self._shelf.find(key)) is None:
             then(Refused("it is not here"))
-        elif key in self._storing:
-            self._storing[key].append(then)
-        elif is_in_parts(run, len(memory_file)):
-            self._storing[key] = [then]
-            self._large.put_parts(run, key, memory_file, partial(self._stored, key))
-        elif self._store_proxy.is_needed_for(len(memory_file)):
-            self._store_proxy.put(run, key, memory_file, then)
         else:
-            self._large.put(run, key, memory_file.flatten(), then)
-
-    def _stored(self, key: str, saved: Value | Refused) -> None:
-        for then in self._storing.pop(key):
-            then(saved)
+            self._stored.put(run, key, memory_file, then)
 
     def host_of(self, node: NodeId) -> str:
         """The host at which this node is reached; empty: the node is gone."""
@@ -277,30 +257,7 @@ class Blobs:
             self._on_fetched(fetch, found)
 
     def _ask_store(self, fetch: _Fetch) -> None:
-        size_bytes = fetch.value.size_bytes
-        if self._store_proxy.is_needed_for(size_bytes) and not is_in_parts(fetch.run, size_bytes):
-            self._store_proxy.get(fetch.run, fetch.value.blob, partial(self._on_fetched, fetch))
-            return
-
-        def reply(answers: list[Answer]) -> None:
-            (answer,) = answers
-            if not isinstance(answer, bytes):
-                self._on_fetched(fetch, answer if isinstance(answer, Refused) else None)
-                return
-            try:
-                if head := parts.parse_head(answer):
-                    self._shelf.make_room(head.size_bytes)
-                    self._large.get_parts(
-                        fetch.run, head, self.new_file(head.size_bytes), partial(self._on_fetched, fetch)
-                    )
-                    return
-                memory_file = self.new_file(len(answer))
-                memory_file.append(answer)
-                self._on_fetched(fetch, memory_file)
-            except (OSError, MeshflowError) as problem:
-                self._on_fetched(fetch, Refused(f"there is no room for it: {problem}"))
-
-        self._storage.ask([GetBlob(workflow_of(fetch.run), fetch.value.blob)], reply)
+        self._stored.get(fetch.run, fetch.value, partial(self._on_fetched, fetch))
 
     def _on_fetched(self, fetch: _Fetch, found: Found) -> None:
         self._running_count -= 1

@@ -8,6 +8,7 @@ Invariants:
    repeated.
 2. In addition to what `Backlog` allows, at most `_AT_ONCE_BYTES` of them, or a single value, are in memory.
 3. A value in parts (`protocol/parts.py`) stays in its file and waits for no other value. One part of it is in memory.
+   The same holds for a value that becomes a file of the embedded store (`store/value_files.py`).
 """
 
 import asyncio
@@ -19,12 +20,13 @@ from typing import TypeVar
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.worker.backlog import Backlog
 from meshflow.errors import MeshflowError
-from meshflow.ids import RunId, is_calls, workflow_of
+from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import parts
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import StoreThread
+from meshflow.store.value_files import ValueFiles
 from meshflow.system.memory_file import MemoryFile
 
 INLINE_BYTES = 64 * 1024
@@ -48,9 +50,17 @@ class _Waiting(Struct):
 
 
 class LargeValues:
-    """Saves values in the store, and limits the memory for the waiting ones."""
+    """Saves values in the store, and limits the memory for the waiting ones. `files` returns the files of the store;
+    None: it has none on this host."""
 
-    def __init__(self, storage: StoreThread, backlog: Backlog, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        storage: StoreThread,
+        backlog: Backlog,
+        loop: asyncio.AbstractEventLoop,
+        files: Callable[[], ValueFiles | None] = lambda: None,
+    ) -> None:
+        self._files = files
         self._storage = storage
         self._backlog = backlog
         self._loop = loop
@@ -65,6 +75,20 @@ class LargeValues:
             self._ask(run, key, data, then)
         else:
             self._waiting.append(_Waiting(run, key, self._backlog.put_value(data), len(data), then))
+
+    def put_file(self, run: RunId, key: str, memory_file: MemoryFile, then: Callable[[bool], object]) -> None:
+        """Save a value as a file of the store. `then` gets whether this was possible."""
+        if (files := self._files()) is None:
+            then(False)
+        else:
+            self._perform(files.put(workflow_of(run), key, memory_file), lambda end: then(end is True))
+
+    def get_file(self, run: RunId, key: str, then: Callable[[MemoryFile | Refused | None], object]) -> None:
+        """Open the file of the store that has a value. `then` gets None if there is none."""
+        if (files := self._files()) is None:
+            then(None)
+        else:
+            self._perform(files.get(workflow_of(run), key), then)
 
     def put_parts(self, run: RunId, key: str, memory_file: MemoryFile, then: Callback) -> None:
         """Save a value in parts. `then` is that of `put`."""
@@ -120,12 +144,6 @@ class LargeValues:
                 waiting.then(Refused("it was on the disk of its node, and cannot be read back"))
             else:
                 self._ask(waiting.run, waiting.key, data, waiting.then)
-
-
-def is_in_parts(run: RunId, size_bytes: int) -> bool:
-    """Whether a value of this run is stored in parts. Results of calls always are, so that a client can read them in
-    messages."""
-    return size_bytes > parts.MAX_WHOLE_BYTES or is_calls(run)
 
 
 def size_error(size_bytes: int, max_bytes: int, max_sent_bytes: int = 0) -> str:

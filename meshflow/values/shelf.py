@@ -25,7 +25,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.control_groups import limit_bytes
-from meshflow.system.memory_file import MemoryFile
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 _MAX_FILES = 512
 """The maximum number of values with their own files, because each file needs a descriptor. On disk, many values share
@@ -203,6 +203,10 @@ class Shelf:
         if len(file) >= _FILE_BYTES:
             self._open = None
         return file.part(at, len(memory_file))
+
+    def new_file(self, size_bytes: int) -> MemoryFile:
+        """An empty file for a value of this size: in memory if there is room. Raises as `open_file`."""
+        return write_memory_file([]) if self.has_room_for(size_bytes) else self.open_file()
 
     def open_file(self) -> MemoryFile:
         """An empty file on disk.

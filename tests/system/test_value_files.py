@@ -1,0 +1,84 @@
+"""Large results as files beside the embedded store, on real meshes."""
+
+import shutil
+import subprocess
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from meshflow.protocol.records import State
+from meshflow.store.value_files import RESERVED_BYTES
+from tests.skips import STRESS, need_lab
+from tests.system.conftest import MakeMesh
+from tests.system.real_mesh import RealMesh, eventually, finish
+from tests.system.test_huge_results import checksum, flow, made_count, started
+
+pytestmark = pytest.mark.system
+
+SIZE = 20_000_000
+
+
+def files(state: Path) -> list[Path]:
+    return list(state.rglob("store.sqlite.values/*"))
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    """A file system with room for one value."""
+    need_lab()
+    (folder := tmp_path / "disk").mkdir()
+    size = f"size={RESERVED_BYTES + SIZE * 3 // 2}"
+    subprocess.run(["mount", "-t", "tmpfs", "-o", size, "tmpfs", str(folder)], check=True)
+    yield folder
+    subprocess.run(["umount", "--lazy", str(folder)], check=True)
+
+
+def test_a_file_serves_a_retry_outlives_the_first_run_and_comes_back_from_a_backup(mesh: RealMesh) -> None:
+    state, broken = mesh.folder / "state", mesh.write("broken", "")
+    first = started(mesh).submit(flow(mesh, SIZE, "persist=True"))
+    assert finish(first) is State.FAILED
+    broken.unlink()
+    again = first.retry()
+    assert (again.result(), made_count(mesh), len(files(state))) == (checksum(SIZE), 1, 1)
+    assert sum(each.stat().st_size for each in state.rglob("store.sqlite*")) < SIZE // 4
+
+    assert mesh.cli("store", "backup", "saved").returncode == 0
+    assert mesh.cli("gc", "--older-than", "0s").returncode == 0
+    assert files(state) == []
+    assert mesh.cli("store", "restore", "saved").returncode == 0
+    assert zlib.crc32(again.result("make")) == checksum(SIZE)
+
+
+@STRESS
+def test_a_node_that_is_killed_while_it_writes_leaves_no_file_and_loses_no_result(mesh: RealMesh) -> None:
+    state, size = mesh.folder / "state", 15 * SIZE
+    run = started(mesh).submit(flow(mesh, size, result="make()")).id
+    eventually(lambda: files(state), "the file is begun")
+    mesh.kill("a")
+    with started(mesh).connect() as client:
+        assert zlib.crc32(client.run(run).result()) == checksum(size)
+    assert len(files(state)) == 1
+
+
+@STRESS
+def test_a_result_waits_for_room_on_a_full_disk(make_mesh: MakeMesh, disk: Path) -> None:
+    mesh = started(make_mesh(environment={"MESHFLOW_STATE_DIR": str(disk / "state")}))
+    path = flow(mesh, SIZE, result="make()")
+    runs = [mesh.submit(path)]
+    assert (finish(runs[0]), len(files(disk))) == (State.COMPLETED, 1)
+    (ballast := disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - SIZE // 2))
+    runs.append(mesh.submit(path))
+    eventually(lambda: "the disk is full; make room" in mesh.logs(), "the node says why")
+    ballast.unlink()
+    assert [zlib.crc32(each.result()) for each in runs] == [checksum(SIZE)] * 2
+    assert made_count(mesh) == 2
+
+
+@STRESS
+def test_a_result_of_another_host_becomes_a_file(pair: tuple[RealMesh, RealMesh]) -> None:
+    first, _ = pair
+    ran = first.cli("submit", "--wait", str(flow(first, SIZE, "persist=True")))
+    assert ran.returncode == 0, ran.stderr
+    assert [each.stat().st_size // SIZE for each in files(first.folder / "state")] == [1]
