@@ -21,9 +21,9 @@ The database must not be sharded, because these rules need a single sequence of 
 """
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from typing import Any
+from typing import Any, TypeVar
 
 import bson
 from bson import ObjectId
@@ -58,6 +58,8 @@ _LONGEST_FILE_ID = "x" * 50
 _INDEXES_S = 1.0
 """The time, in seconds, that the first batch waits for the indexes. Usually they exist, or are created quickly. In a
 large database without indexes, this takes longer."""
+
+T = TypeVar("T")
 
 
 def check_fits(item: Item) -> None:
@@ -100,18 +102,15 @@ class MongoStore:
             StoreUnavailable: MongoDB cannot be reached, has no majority, or has a fence.
             StoreError: the login or TLS failed, the database was emptied or replaced, or MongoDB refuses a request.
         """
-        with self._batch(writes=not all(map(is_read, requests))) as batch:
-            return batch.perform(requests)
+        return self._perform(lambda batch: batch.perform(requests), writes=not all(map(is_read, requests)))
 
     def perform_asks(self, asks: Asks) -> list[list[Answer]]:
         """The same for several lists of requests, each with the requests that may follow it (`effects.Ask`)."""
-        with self._batch(writes=True) as batch:
-            return batch.perform_asks(asks)
+        return self._perform(lambda batch: batch.perform_asks(asks), writes=True)
 
     def identify(self) -> str:
         """The id of the store, which it gets now if it has none. This needs the right to write. Raises as `perform`."""
-        with self._batch(writes=True):
-            return self._marker.id
+        return self._perform(lambda _: self._marker.id, writes=True)
 
     def export(self) -> Iterator[Item]:
         """The whole store (`mongo_export.py`). Raises as `perform`."""
@@ -159,10 +158,16 @@ class MongoStore:
             StoreUnavailable, StoreError: as `perform`.
         """
         query = {"_id": ObjectId(workflow_id)}
-        with self._batch(writes=False) as batch:
-            return batch.tables["workflow-data"].read(query) is not None
+        return self._perform(lambda batch: batch.tables["workflow-data"].read(query) is not None, writes=False)
 
     # --- parts ---
+
+    def _perform(self, use: Callable[[MongoRequests], T], *, writes: bool) -> T:
+        def once() -> T:
+            with self._batch(writes=writes) as batch:
+                return use(batch)
+
+        return self._connection.through_stall(once)
 
     @contextmanager
     def _batch(self, *, writes: bool) -> Iterator[MongoRequests]:

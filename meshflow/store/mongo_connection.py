@@ -6,17 +6,26 @@ such an operation fails before it is sent.
 """
 
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import pymongo
-from pymongo.errors import AutoReconnect, ConfigurationError, InvalidURI, PyMongoError
+from pymongo.errors import (
+    AutoReconnect,
+    ConfigurationError,
+    ConnectionFailure,
+    InvalidURI,
+    NetworkTimeout,
+    PyMongoError,
+)
 from pymongo.read_concern import ReadConcern
 from pymongo.server_description import ServerDescription
 from pymongo.write_concern import WriteConcern
 
 from meshflow.errors import StoreUnavailable, UsageError
+from meshflow.store.base import BUSY_S
 from meshflow.store.mongo_errors import translated_errors
 from meshflow.store.mongo_table import Bson
 from meshflow.store.mongo_url import DEFAULT_DATABASE, auth_source, options_of, redacted_url
@@ -32,6 +41,11 @@ _OPTIONS: dict[str, Any] = {
     "appName": "meshflow",
 }
 """The options that apply unless the URL contains other values."""
+
+_CANCELLED = "operation cancelled"
+"""The driver's error for the operations that were under way when the server missed a heartbeat."""
+
+T = TypeVar("T")
 
 
 class Term(NamedTuple):
@@ -49,6 +63,7 @@ class Connection:
         self.name = redacted_url(url, database)
         self._auth_source = options.get("authSource") or auth_source(url)
         self._pinned = threading.local()
+        self._has_answered = False
         given = options_of(url)
         options = {name: value for name, value in _OPTIONS.items() if name.lower() not in given} | options
         try:
@@ -81,11 +96,30 @@ class Connection:
         """Raise the errors of a store instead of those of pymongo."""
         return translated_errors(self.client, self.name, self._auth_source)
 
+    def through_stall(self, perform: Callable[[], T]) -> T:
+        """The result of `perform`, which is repeated for `BUSY_S` while the only server is silent. The driver gives up
+        early, so that another server can take over; but a single one is most likely just busy."""
+        give_up_at = time.monotonic() + BUSY_S
+        while True:
+            try:
+                return perform()
+            except StoreUnavailable as problem:
+                if not self._is_stalled(problem.__cause__) or time.monotonic() >= give_up_at:
+                    raise
+
+    def _is_stalled(self, problem: BaseException | None) -> bool:
+        servers = list(self.client.topology_description.server_descriptions().values())
+        if not self._has_answered or len(servers) != 1 or not isinstance(problem, ConnectionFailure):
+            return False
+        return _CANCELLED in str(problem) or any(
+            isinstance(each, NetworkTimeout) for each in (problem, servers[0].error)
+        )
+
     @contextmanager
     def pin(self) -> Iterator[Term | None]:
         """Keep the operations of this thread in the present term. None: that is impossible, because a router or
         `directConnection` hides the elections."""
-        server = self._primary()
+        server, self._has_answered = self._primary(), True
         is_visible = server.server_type_name == "Standalone" or self.client.topology_description.replica_set_name
         is_direct = self.client.options.direct_connection and server.replica_set_name
         self._pinned.term = term = _term_of(server) if is_visible and not is_direct else None
