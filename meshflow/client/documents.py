@@ -346,11 +346,12 @@ def plain(value: object) -> object:
 
 def _describe_pickle(data: bytes) -> str:
     from meshflow.pickling.pickler import load_restricted  # Few arguments are pickled.
+    from meshflow.pickling.run_data import size_of
 
     try:
         return str(load_restricted(data))
     except ValueError:
-        return f"<pickled, {len(data)} bytes>"
+        return f"<pickled, {size_of(data)} bytes>"
 
 
 def elapsed(task: "TaskView") -> float | None:

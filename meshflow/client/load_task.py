@@ -15,6 +15,7 @@ import tempfile
 import time
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import date
 from pathlib import Path
@@ -22,7 +23,7 @@ from typing import Any
 
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
-from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
+from meshflow.errors import DataStoreValueError, MeshflowError, PickleFailed, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
 from meshflow.interpreter.process_environment import REMOVED
 from meshflow.interpreter.variable_reads import replay_variables
@@ -40,9 +41,11 @@ from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pa
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.parts import DATA
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.data import save_data
 from meshflow.session.runs.session import Session
 from meshflow.sources.importer import Origin, activate
 from meshflow.sources.script import current_folder
@@ -79,7 +82,9 @@ def with_loader(
     """
     recipe, spec = submission.recipe, submission.spec
     if recipe is None or not submission.dags:
-        return submission
+        return submission.without_data()
+    if DATA.encode() in wire.encode_value(submission.arguments):  # A schedule passes no data on to its runs.
+        submission = submission.without_data()
     queues = [task.queue for dag in submission.dags.values() for task in dag.spec.tasks]
     queue = "task" if "task" in queues or not queues else queues[0]  # Its nodes have the packages of the workflow.
     code = None
@@ -95,7 +100,7 @@ def with_loader(
         task.row = dict.fromkeys(deferred)
     (loader,) = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code).dags.values()
     spec = replace(spec, dags=(*spec.dags, LOADER), dag_queues=(*spec.dag_queues, spec.dag_queues[0]), loader=LOADER)
-    return replace(submission, spec=spec, dags={LOADER: replace(loader, spec=replace(loader.spec, result=""))})
+    return replace(submission, spec=spec, dags={LOADER: replace(loader, spec=replace(loader.spec, result=""))}, data={})
 
 
 def _warn_of_dates(workflow: Workflow) -> None:
@@ -134,7 +139,7 @@ class LoadTask(BaseTask):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
         with working_in(self._folder), replay_variables(self._variables):
-            result = self._pack()
+            result = _for_any_node(self._pack())
         if result.shared_output:
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
@@ -156,6 +161,7 @@ class LoadTask(BaseTask):
         if exists or not isinstance(stored, bytes):  # In the second case, the run was removed.
             return
         _check_dags(wire.decode(WorkflowSpec, stored), result.spec)
+        save_data(client.mesh, run, result.data)
         defaults = {name: value for name, value in result.arguments.items() if value != self._first_arguments.get(name)}
         requests: list[Request] = [SetFields(run, "data", defaults)] if defaults else []
         requests += [PutBlob(run, SHARED, os.fsencode(result.shared_output))] if self.row else []
@@ -167,6 +173,13 @@ class LoadTask(BaseTask):
         for request in (*requests, CreateRun(record, blobs)):
             if isinstance(answer := client.ask(request), Refused):
                 raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
+
+
+def _for_any_node(submission: Submission) -> Submission:
+    """The submission without separate data, which older nodes cannot load, unless that is too large."""
+    with suppress(PickleFailed, DataStoreValueError):
+        return submission.without_data()
+    return submission
 
 
 def _check_dags(stored: WorkflowSpec, now: WorkflowSpec) -> None:
@@ -261,9 +274,10 @@ def main(result_path: str) -> None:
     task, folder = pickler.loads(sys.stdin.buffer.read())
     result: Any
     try:
-        packed = task.pack_in_process(folder)
+        packed = _for_any_node(task.pack_in_process(folder))
+        data = {key: bytes(each) for key, each in packed.data.items()}
         # The rest belongs to this process.
-        result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output)
+        result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output, data=data)
     except MeshflowError as problem:
         result = str(problem)
         if (cause := problem.__cause__) is not None:

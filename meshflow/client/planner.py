@@ -32,6 +32,7 @@ from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_inline
 from meshflow.packing.submission import Submission
 from meshflow.pickling import random_streams
+from meshflow.pickling.run_data import fetched_by
 from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, get_dependency
@@ -88,7 +89,7 @@ def plan(submission: Submission, *, adopts: bool = False, is_dry: bool = True) -
     record = RunRecord(run=_RUN, name=spec.name, workflow=spec.name, queue=spec.queue, created_at=0.0)
     store.perform([CreateRun(record, {}, {"data": submission.arguments})])
     tasks: list[PlannedTask] = []
-    with submission.import_context(), redirect_stdout(sys.stderr):
+    with submission.import_context(), redirect_stdout(sys.stderr), fetched_by(lambda key, _: submission.data.get(key)):
         for definition in submission.dags.values():
             tasks += _DagPlanner(submission, definition, store, adopts=adopts, is_dry=is_dry).tasks()
     return RunPlan(spec.name, tuple(tasks))

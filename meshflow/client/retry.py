@@ -34,12 +34,14 @@ from meshflow.packing.bundles import Bundle
 from meshflow.packing.relative_paths import rebase_for_retry, working_in
 from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
+from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
+from meshflow.session.runs.data import fetcher, for_nodes, save_data
 from meshflow.session.runs.handle import RunHandle
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
@@ -100,6 +102,7 @@ class PlannedRetry:
                     raise NotRetryable(
                         f"run {old.run} cannot run with other arguments: {problem}; submit it again"
                     ) from None
+        self._old_run = old.run
         inspector, current = None, self._submission
         if current is not None:
             code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
@@ -140,6 +143,7 @@ class PlannedRetry:
         """Create the new run. Raises as `RunHandle.retry`."""
         if self._submission is not None:
             save_code(self._client, self._submission)
+            save_data(self._client.mesh, self._run, self._submission.data, self._old_run)
         with run_id_in_errors(self._run):
             record = perform_steps(self._client.mesh, self._retry.steps())
         self._client.mesh.hint(RunOpen(self._run))
@@ -200,9 +204,11 @@ class _Reloader:
             WorkflowError, WorkflowArgumentError: the current workflow or its arguments have an error.
         """
         submitted = self._submitted()
-        given = {name: self._argument(name) for name in submitted.given} | dict(changes)
+        with fetched_by(fetcher(self._client, self._old.run)):
+            given = {name: self._argument(name) for name in submitted.given} | dict(changes)
         with working_in(submitted.loaded_in):  # A script may use relative paths.
-            submission = self.submission = _with_old_dag_name(self._pack(submitted, given, changes), self._old_spec)
+            packed = for_nodes(self._pack(submitted, given, changes), self._client.mesh)
+        submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
         packages = dict(now.installed)

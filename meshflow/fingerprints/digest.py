@@ -36,7 +36,7 @@ from typing import Any, NamedTuple, TypeVar
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as
-from meshflow.pickling import arrays, module_variables, random_streams, reducers
+from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data
 from meshflow.pickling.pickler import PROTOCOL, CodePickler
 from meshflow.sources import shared_libraries
 
@@ -47,6 +47,9 @@ _MAX_BYTES = 256 * 1024 * 1024
 and again exceed it. Their second description contains each thing once."""
 _FRAME_BYTES = 128 * 1024
 """Pickle writes only large objects in longer pieces."""
+_KEYED_BYTES = 32 * 1024 * 1024
+"""While a workflow is packed, larger data counts by its key, which is computed once for all tasks. Smaller data has the
+digests that stores of earlier formats contain."""
 
 _MESHFLOW = os.path.join(Path(__file__).parents[1], "")
 _EXAMPLES = os.path.join(_MESHFLOW, "examples", "")
@@ -217,6 +220,8 @@ class _Digest:
         self.may_have_sets = False
 
     def write(self, data: bytes) -> None:
+        if len(data) > _KEYED_BYTES and (collected := run_data.current.get()):
+            data = collected.key_of(data).encode().ljust(_FRAME_BYTES)
         self.hash.update(data)
         self.may_have_sets = self.may_have_sets or _SETS[0] in data or _SETS[1] in data
         self.remaining_bytes -= min(len(data), _FRAME_BYTES)
@@ -224,8 +229,10 @@ class _Digest:
             raise _TooLarge
 
     def add(self, buffer: PickleBuffer) -> None:
-        self.hash.update(buffer.raw().nbytes.to_bytes(8, "little"))
-        self.hash.update(buffer.raw())
+        raw = buffer.raw()
+        self.hash.update(raw.nbytes.to_bytes(8, "little"))
+        collected = run_data.current.get() if raw.nbytes > _KEYED_BYTES else None
+        self.hash.update(raw if collected is None else collected.key_of(raw).encode())
 
 
 @stored_as("meshflow.models.description", "_mention")

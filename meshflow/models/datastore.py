@@ -19,7 +19,8 @@ from typing import Any
 
 from meshflow.errors import DataStoreDecodeUnknownType, DataStoreKeyError, DataStoreValueError, PickleFailed
 from meshflow.ids import RunId
-from meshflow.pickling import pickler
+from meshflow.pickling import run_data
+from meshflow.protocol import wire
 from meshflow.protocol.requests import (
     Answer,
     ExtendField,
@@ -44,6 +45,8 @@ _MAX_NATIVE_TEXT = 1024 * 1024
 """Longer texts and bytes are pickled, so that the store can save them separately: MongoDB refuses documents over 16
 MB."""
 
+_MAX_ARGUMENT_BYTES = 8 * 1024 * 1024
+
 
 class DataStoreDocumentSection(StrEnum):
     """The two sections of a workflow's document."""
@@ -61,8 +64,12 @@ class DataStoreDocument:
     a list or a scalar.
     """
 
-    def __init__(self, store: Callable[[Request], Answer], workflow_id: str) -> None:
-        """`store` performs one request and returns its answer (see `meshflow.protocol.requests`)."""
+    def __init__(
+        self, store: Callable[[Request], Answer], workflow_id: str, fetch: run_data.Fetch | None = None
+    ) -> None:
+        """`store` performs one request and returns its answer (see `meshflow.protocol.requests`). `fetch` gets the data
+        of large arguments; None: as the running task does."""
+        self._fetch = fetch
         self._store = store
         self._run = RunId(workflow_id)
 
@@ -76,7 +83,8 @@ class DataStoreDocument:
         """
         match self._store(GetField(self._run, _section_name(section), _validate_key(key))):
             case (True, value):
-                return decode(value, key)
+                with run_data.fetched_by(self._fetch):
+                    return decode(value, key)
             case (False, _):
                 return default
             case answer:
@@ -141,6 +149,13 @@ def encode(value: object, key: str) -> object:
     except DataStoreValueError as refusal:
         # The traceback does not help the user: it has a line for each level of the value, and then those of pickle.
         raise refusal.with_traceback(None) from None
+
+
+def encode_argument(value: object, name: str) -> object:
+    """As `encode`. While the data of a run is collected, a value that is too large for a document is pickled whole."""
+    native = encode(value, name)
+    is_too_large = run_data.current.get() and len(wire.encode_value(native)) > _MAX_ARGUMENT_BYTES
+    return _pickle(value, name) if is_too_large else native
 
 
 def decode(value: object, key: str) -> Any:
@@ -208,7 +223,7 @@ def _is_unicode(text: str) -> bool:
 
 def _pickle(value: object, key: str) -> Pickled:
     try:
-        return Pickled(pickler.dumps(value))
+        return Pickled(run_data.dumps(value))
     except PickleFailed as exc:
         raise DataStoreValueError(
             f"the value for {key!r} cannot be stored: {type(value).__name__} cannot be pickled: {exc.reason}"
@@ -217,7 +232,7 @@ def _pickle(value: object, key: str) -> Pickled:
 
 def _unpickle(data: bytes, key: str) -> Any:
     try:
-        return pickler.loads(data)
+        return run_data.loads(data)
     except Exception as exc:  # Unpickling runs code from the author of the value, which may raise anything.
         raise DataStoreDecodeUnknownType(
             f"the value at {key!r} cannot be read here: {type(exc).__name__}: {exc}"

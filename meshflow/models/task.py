@@ -349,7 +349,7 @@ class BaseTask:
         either."""
         return self.fingerprint_parts()
 
-    def pin_values(self, states: dict[bytes, bytes]) -> Callable[[], None] | None:
+    def pin_values(self, shared: dict[str, Any]) -> Callable[[], None] | None:
         """For a task that is called in a workflow function: see `WiredTask`."""
         return None
 

@@ -199,7 +199,7 @@ class Wiring:
         self._last: dict[str, None] = {}
         """The tasks without children."""
         self._has_warned = False
-        self._states: dict[bytes, bytes] = {}
+        self._states: dict[str, Any] = {}
         self._restorers: list[Callable[[], None]] = []
         """They give the tasks the values of their calls back."""
         self.defaults: Mapping[str, Any] = {}

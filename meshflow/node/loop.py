@@ -19,6 +19,7 @@ from typing import Unpack
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
 from meshflow.core.node import Node
+from meshflow.core.worker import signals
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import POOLS, SCHEDULES, NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
@@ -468,6 +469,11 @@ class NodeLoop:
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: bytes | None
     ) -> None:
         """A task has sent a request to its run."""
+        match action, arguments:
+            case signals.FETCH_DATA, {"key": str(key), "size_bytes": int(size_bytes), "inbox": str(inbox)}:
+                answer = partial(self._supervisor.answer, attempt, call, None)
+                self._blobs.hand_over(attempt.run, Value(b"", key, size_bytes), NodeId(inbox), answer)
+                return
         if too_large := size_error(len(data or b""), self._max_value_bytes):
             self._supervisor.answer(attempt, call, None, f"the data {too_large}")
             return

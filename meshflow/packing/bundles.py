@@ -6,18 +6,21 @@ about 64 KiB large. The key None contains the *origin* of the code, which is the
 (`sources/importer.py`). An empty name contains the environment variables that the script has set. If tasks differ from
 the previous one only in their names, there is a single pickle, and `task` is this pickle with the attribute for the
 name. So ten thousand tasks with the same callback need ten thousand names, two small pickles and a few payloads.
+Large data is left out of these pickles (`pickling/run_data.py`).
 
 Invariants:
-1. A bundle and the name of a task are enough to create the task again.
+1. A bundle, its data and the name of a task are enough to create the task again.
 2. Two copies of a task share only classes, not even the globals of their functions. Each class exists once in a
    process, also if it comes with data, so that `isinstance` works.
 """
 
+import copy
 import os
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from itertools import repeat
@@ -29,11 +32,11 @@ from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
 from meshflow.models.task_series import NAME, find_series
 from meshflow.packing.copies import code_factory, is_simple, task_factory
-from meshflow.pickling import class_states, random_streams
+from meshflow.pickling import class_states, random_streams, run_data
+from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.pickler import (
     MAX_PAYLOAD_BYTES,
     TaskPickler,
-    TaskUnpickler,
     check_size,
     dump_simple,
     explain_unpicklable,
@@ -165,7 +168,7 @@ class Bundle:
         class_states.is_loading_task = True
         try:
             if self._python != PYTHON:
-                refuse_byte_code(self._code, self._python)
+                refuse_byte_code(run_data.filled(self._code)[0], self._python)
             if (self._environment or self._folder) and importer.provider is not None:
                 process_environment.set_variables(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or process_environment.REMOVED in self._environment:
@@ -180,7 +183,7 @@ class Bundle:
                 self._copiers.clear()
             is_first = self._make_code is None
             if self._make_code is None:
-                self._make_code = code_factory(loads(self._code)) or partial(loads, self._code)
+                self._make_code = code_factory(run_data.loads(self._code)) or partial(run_data.loads, self._code)
             packed, code = (is_instance and self._instances.get(name)) or self._tasks[name], self._make_code()
             if is_first:
                 self._patches = module_state.find_patches(code, (self._code, active))
@@ -190,7 +193,7 @@ class Bundle:
             if is_instance and name in self._copiers:
                 return self._copiers[name]()
             if isinstance(packed, bytes):
-                task = TaskUnpickler(packed, code).load()
+                task = run_data.loads(packed, code)
                 if is_instance and getattr(task, "is_reusable", False) and not random_streams.code_streams:
                     return self._copiers.setdefault(name, task.copier())()
                 return task
@@ -240,9 +243,9 @@ class Bundle:
     def _clone(self, pickled: bytes, attribute: str, name: str, code: list[object]) -> Any:
         """A task that differs only in its name from the pickled one."""
         if pickled not in self._factories:
-            self._factories[pickled] = task_factory(TaskUnpickler(pickled, code).load(), code)
+            self._factories[pickled] = task_factory(run_data.loads(pickled, code), code)
         make = self._factories[pickled]
-        task = TaskUnpickler(pickled, code).load() if make is None else make(code)
+        task = run_data.loads(pickled, code) if make is None else make(code)
         vars(task)[attribute] = name
         return task
 
@@ -274,7 +277,7 @@ def _group_by_code(
 
     A random generator that several tasks or instances get as an argument gives each of them its own stream. `shared`
     has the `id` of these, if they are known already."""
-    pickler = TaskPickler()
+    pickler = TaskPickler(run_data.Output())
     users = Counter[int]()
     groups: dict[tuple[int, ...], tuple[list[object], Named, _Members]] = {}
     for indices in series:
@@ -283,15 +286,17 @@ def _group_by_code(
             task = tasks[index]
             pickler.shared = shared
             try:
-                data = pickler.dump_task(task)
+                data, form = _dump_task(pickler, task, is_alone=len(tasks) == 1)
             except Exception as exc:  # A user's __reduce__ may raise anything.
                 raise _pickle_error(task, exc) from exc
             if pickler.generators:
                 users.update([*map(id, pickler.generators)] * (2 if is_series else 1))
                 users.update(map(id, _shared_generators(task)))
                 pickler.generators.clear()
-            if len(data) > _LARGE_MAP_BYTES and hasattr(task, "for_instances"):
-                if 2 * len(slim := pickler.dump_variant(task.for_instances())) < len(data):
+            size_bytes = pickler.output.size_bytes
+            if size_bytes > _LARGE_MAP_BYTES and hasattr(form, "for_instances"):
+                slim = pickler.dump_variant(form.for_instances())
+                if 2 * pickler.output.size_bytes < size_bytes or run_data.is_outline(data):
                     instances[names[index]] = slim
                 pickler.generators.clear()
             # The ids stay unique because the groups keep the code alive.
@@ -299,11 +304,37 @@ def _group_by_code(
             members.append((range(index, index + 1), data))
             if is_series:
                 members.append((indices[1:], (data, NAME)))
-            if len(data) > _BUNDLE_BYTES:
-                pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long.
+            if size_bytes > _BUNDLE_BYTES:  # The memo has grown, and clearing it would take long.
+                pickler = TaskPickler(run_data.Output())
     if not shared and (found := {each for each, count in users.items() if count > 1}):
         return _group_by_code(tasks, names, series, instances, found)
     return list(groups.values())
+
+
+def _dump_task(pickler: TaskPickler, task: Named, *, is_alone: bool) -> tuple[bytes, Named]:
+    """The pickle of a task, and the form of it that was pickled. Large arguments that are no buffers, such as lists,
+    are pickled apart. So all tasks that have one share its data."""
+    pickler.output.allows_bulk = is_alone or "_keywords" not in vars(task)
+    try:
+        with suppress(run_data.Bulky):
+            return pickler.dump_task(task), task
+    finally:
+        pickler.output.allows_bulk = True
+    form = copy.copy(task)
+    parts, given = vars(form), [*vars(task).get("_arguments", ()), *vars(task)["_keywords"].values()]
+    apart = {key: _apart(each) for key, each in {id(each): each for each in given}.items()}
+    parts["_keywords"] = {name: apart[id(each)] for name, each in parts["_keywords"].items()}
+    if "_arguments" in parts:
+        parts["_arguments"] = tuple(apart[id(each)] for each in parts["_arguments"])
+    return pickler.dump_task(form), form
+
+
+def _apart(value: object) -> object:
+    """What stands for an argument in the pickle of its task. The streams of random generators differ between tasks."""
+    pickler = TaskPickler(run_data.Output())
+    data = pickler.dump_task(value)
+    is_apart = run_data.is_outline(data) and not pickler.generators
+    return DeferredCall(run_data.loads, data, pickler.code) if is_apart else value
 
 
 def _shared_generators(task: Named) -> list[object]:

@@ -4,12 +4,14 @@ After `pack`, the code and objects of the user are no longer needed, and all err
 duplicate names, dags without a schema, objects that cannot be pickled, and missing or wrong arguments.
 """
 
+import dataclasses
 import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import filterfalse
 from types import MappingProxyType
 from typing import Any, NamedTuple
@@ -21,12 +23,12 @@ from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.models.dag import Dag
-from meshflow.models.datastore import encode, is_field_name
+from meshflow.models.datastore import encode_argument, is_field_name
 from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.packing.bundles import FOLDER, pack_tasks
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
-from meshflow.pickling import pickler
+from meshflow.pickling import pickler, run_data
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
@@ -37,8 +39,11 @@ from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import settings
 
 MAX_TASK_BYTES = 32 * 1024 * 1024
-"""The largest pickle of one task with its code. It is sent to the nodes in one message with the inputs of the task, see
-`OwnerSettings.max_inputs_bytes` and `TransportSettings.max_message_bytes`."""
+"""The largest pickle of one task with its code, without the data that is left out. It is sent in one message
+with the inputs of the task, see `OwnerSettings.max_inputs_bytes` and `TransportSettings.max_message_bytes`."""
+
+_Pickles = tuple[dict[str, DagDefinition], dict[str, object]]
+"""The `dags` and `arguments` of a submission."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +71,17 @@ class Submission:
     """Within its block, this process can import the modules of the script."""
     shared_output: str = ""
     """For a run of a watch: a merged file that the runs for other files write too; empty: there is none."""
+    data: Mapping[str, pickler.Large] = field(default_factory=dict, compare=False, repr=False)
+    """The large data that was left out of `dags` and `arguments`, by key (`pickling/run_data.py`)."""
+    repickle: Callable[[], _Pickles] | None = field(default=None, compare=False, repr=False)
+    """Makes these two again."""
+
+    def without_data(self) -> "Submission":
+        """The same with all data in its pickles. Raises PickleFailed or DataStoreValueError if they are too large."""
+        if not self.data or self.repickle is None:
+            return self
+        dags, arguments = self.repickle()
+        return dataclasses.replace(self, dags=dags, arguments=arguments, data={})
 
     @property
     def has_needs(self) -> bool:
@@ -134,7 +150,9 @@ def pack(
     base_folder = (base_folder or current_folder()) if relative_path_arguments(workflow.parameters, given) else ""
     if base_folder and script is not None and script.working_folder:
         given = rebase_arguments(workflow.parameters, given, base_folder, script.working_folder)
-    native = {name: encode(value, name) for name, value in workflow.parameters.document(given).items()}
+    document, data = workflow.parameters.document(given), run_data.RunData()
+    with run_data.collected(data):
+        native = {name: encode_argument(value, name) for name, value in document.items()}
     persist = not workflow.clear_data_store
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
@@ -144,16 +162,34 @@ def pack(
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
-        definitions = {
-            name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in dags.items()
-        }
-    submitted = workflow.submitted_as([*given, *deferred])
+        define = partial(
+            _definition, workflow.name, max_bytes=max_bytes, persist=persist, code=code, folder=base_folder
+        )
+        with run_data.collected(data):
+            definitions = {name: define(dag) for name, dag in dags.items()}
+
+    def repickle() -> _Pickles:
+        plain = {name: encode_argument(value, name) for name, value in document.items()}
+        with working_in(base_folder), import_context():
+            return {name: define(dag) for name, dag in dags.items()}, plain
+
+    spec = _spec(workflow, dags, [*given, *deferred], code, base_folder)
+    recipe = Recipe(workflow, given, base_folder, code)
+    shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
+    source = code.snapshot, code.script, recipe, code.origin, import_context
+    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle)
+
+
+def _spec(
+    workflow: Workflow, dags: Mapping[str, Dag], given: list[str], code: CodeSource, base_folder: str
+) -> WorkflowSpec:
+    submitted = workflow.submitted_as(given)
     if submitted is not None:
         installed = () if code.snapshot is None else code.snapshot.installed
         submitted = submitted._replace(
             python=PYTHON, installed=installed, folder=base_folder, loaded_in=current_folder()
         )
-    spec = WorkflowSpec(
+    return WorkflowSpec(
         name=workflow.name,
         queue=workflow.queue,
         dags=tuple(dags),
@@ -162,11 +198,6 @@ def pack(
         clear_data_store=workflow.clear_data_store,
         submitted=submitted,
         imported=_imported_paths(code),
-    )
-    recipe = Recipe(workflow, given, base_folder, code)
-    shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
-    return Submission(
-        spec, definitions, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context, shared
     )
 
 
@@ -221,7 +252,7 @@ def pack_dag(
 ) -> Submission:
     """A workflow with the name `name`, ready to be sent. It contains only this dag, and keeps its data after its end.
     `function` is the function of the program that is called in it; None: there is none. Its tasks start in `folder`;
-    empty: in that of their node. `code`: as in `pack`.
+    empty: in that of their node. `code`: as in `pack`. Only with a `function` is large data left out.
 
     Raises: as `pack`.
     """
@@ -232,10 +263,16 @@ def pack_dag(
         )
     code = code or CodeSource(None, None, {})
     _check_dags(name, [dag], {})
-    definition = _definition(name, dag, max_bytes, True, code, folder)
+    data = run_data.RunData()
+
+    def pickles() -> _Pickles:
+        return {dag.name: _definition(name, dag, max_bytes, True, code, folder)}, {}
+
+    with run_data.collected(None if function is None else data):
+        dags, _ = pickles()
     imported = _imported_paths(code)
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False, imported=imported)
-    return Submission(spec, {dag.name: definition}, {}, snapshot=code.snapshot)
+    return Submission(spec, dags, {}, snapshot=code.snapshot, data=data.blobs, repickle=pickles)
 
 
 def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:

@@ -27,8 +27,8 @@ _COMPILERS = (_NUMBA, "PjitFunction")
 class LongLivedPickler(pickler.FunctionPickler, pickler.CodePickler):
     """Pickles the code of tasks."""
 
-    def __init__(self, file: io.BytesIO, protocol: int, *, is_warm: bool = False) -> None:
-        super().__init__(file, protocol=protocol)
+    def __init__(self, file: Any, protocol: int, *, is_warm: bool = False, **options: Any) -> None:
+        super().__init__(file, protocol=protocol, **options)
         self._is_warm = is_warm
 
     def reducer_override(self, obj: Any) -> Any:

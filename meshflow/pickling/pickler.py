@@ -22,7 +22,7 @@ from importlib.util import find_spec
 from operator import attrgetter, itemgetter
 from traceback import walk_stack
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import IO, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVarTuple
+from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVarTuple
 from weakref import WeakKeyDictionary
 
 import cloudpickle
@@ -41,6 +41,9 @@ from meshflow.pickling import (
     reducers,
     user_modules,
 )
+
+if TYPE_CHECKING:
+    from meshflow.pickling.run_data import Output
 
 MAX_PAYLOAD_BYTES = 512 * 1024 * 1024
 """The largest pickle that is made in one piece, such as a task or the data for `start_dag`, unless the caller sets
@@ -151,7 +154,7 @@ def dump_parts_as(
     parts: list[Any] = []
     try:
         _PlainPickler(_Writer(parts), protocol=PROTOCOL).dump(value)
-        return (parts, []) if len(parts) == 1 else _extract_large_bytes(parts, [], large_bytes)
+        return (parts, []) if len(parts) == 1 else extract_large_bytes(parts, [], large_bytes)
     except (_NotPlain, RecursionError):
         parts.clear()
     buffers: list[tuple[int, Large]] = []
@@ -175,10 +178,10 @@ def dump_parts_as(
         raise ValueRefused(_describe_type(original), format_error(exc)) from None
     # A large buffer that stays in the pickle is written as it is.
     parts = [part.raw() if isinstance(part, pickle.PickleBuffer) else part for part in parts]
-    return _extract_large_bytes(parts, buffers, large_bytes)
+    return extract_large_bytes(parts, buffers, large_bytes)
 
 
-def _extract_large_bytes(
+def extract_large_bytes(
     parts: list[bytes], buffers: list[tuple[int, Large]], large_bytes: int
 ) -> tuple[list[bytes], list[Large]]:
     """Also leave out objects of type `bytes`, for which `pickle` has no function. It writes a large one separately,
@@ -395,8 +398,8 @@ class FunctionPickler(_Pickler):
     """Pickles the code that tasks and calls run. Its random generators give each of them its own stream
     (`random_streams.py`), and objects that exist once in a process stay so (`module_variables.py`)."""
 
-    def __init__(self, file: io.BytesIO, protocol: int = PROTOCOL) -> None:
-        super().__init__(file, protocol=protocol)
+    def __init__(self, file: "io.BytesIO | _Writer", protocol: int = PROTOCOL, **options: Any) -> None:
+        super().__init__(file, protocol=protocol, **options)
         self.generators: dict[int, object] = {}
         """Those that the code has, by their `id`."""
 
@@ -447,9 +450,9 @@ def _shared(position: int) -> object:
 class TaskPickler(CodePickler):
     """Pickles one task after the other, replacing each function and class by its position in `code`."""
 
-    def __init__(self) -> None:
-        self._file = io.BytesIO()
-        super().__init__(self._file, protocol=PROTOCOL)
+    def __init__(self, output: "Output") -> None:
+        self.output = output
+        super().__init__(output, protocol=PROTOCOL, buffer_callback=output.is_in_band)
         self.code: list[object] = []
         self._indices: dict[int, int] = {}
         self.generators: list[object] = []
@@ -464,11 +467,9 @@ class TaskPickler(CodePickler):
 
     def dump_variant(self, task: object) -> bytes:
         """The bytes of another form of the last task, which shares its `code`."""
-        self._file.seek(0)
-        self._file.truncate()
         self.clear_memo()
         self.dump(task)
-        return self._file.getvalue()
+        return self.output.take()
 
     # Not `persistent_id`, which is also called for each number and text, and so takes as long as everything else.
     def reducer_override(self, obj: object) -> Any:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import TypeVar
 
 from meshflow.ids import RunId, is_calls
-from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request
+from meshflow.protocol.requests import Answer, CopyBlob, GetBlob, PutBlob, Refused, Request
 from meshflow.protocol.structs import Struct
 
 MAX_WHOLE_BYTES = 512 * 1024 * 1024
@@ -24,6 +24,12 @@ PART_BYTES = 8 * 1024 * 1024
 
 SUFFIX = ".part"
 """The end of the keys of parts, and of no other keys."""
+
+DATA = "data/"
+"""The beginning of the keys of the data in a run's tasks and arguments (`pickling/run_data.py`)."""
+
+DATA_KEYS = f"{DATA}keys"
+"""The blob that lists all other such keys, also those of parts, one in each line."""
 
 _MAGIC = b"\x01parts"
 """The beginning of a head. No pickle, large value or message begins like this. After it come the size of the value and
@@ -56,10 +62,10 @@ class Head(Struct):
             yield f"{self.name}/{left_bytes}{SUFFIX}", start, min(left_bytes, PART_BYTES)
 
 
-def is_in_parts(run: RunId, size_bytes: int) -> bool:
-    """Whether a value of this run is stored in parts. Results of calls always are, so that a client can read them in
+def is_in_parts(run: RunId, key: str, size_bytes: int) -> bool:
+    """Whether a value of this run is stored in parts. What clients write, and results of calls, must fit into
     messages."""
-    return size_bytes > MAX_WHOLE_BYTES or is_calls(run)
+    return size_bytes > (PART_BYTES if key.startswith(DATA) else MAX_WHOLE_BYTES) or is_calls(run)
 
 
 def parse_head(answer: Answer) -> Head | None:
@@ -99,6 +105,15 @@ def read(run: RunId, head: Head, consume: Callable[[bytes], object]) -> Steps[bo
         if not isinstance(answer, bytes) or len(answer) != size_bytes:
             return False
         consume(answer)
+    return True
+
+
+def copy(run: RunId, source: RunId, keys: Sequence[str]) -> Steps[bool]:
+    """Copy blobs to another run, one at a time. Returns whether all existed."""
+    for key in keys:
+        (answer,) = yield (CopyBlob(run, source, key),)
+        if answer is not True:
+            return False
     return True
 
 

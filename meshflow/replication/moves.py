@@ -8,6 +8,7 @@ Invariants:
 import fcntl
 import os
 import secrets
+import shutil
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -104,6 +105,8 @@ def embed(state: Path, location: Location, keys: Sequence[MeshKey], on_step: Cal
             with closing(SqliteStore(draft)) as target:
                 run_count = _copy(source.export(), target, lambda: export_file(draft))
             _set_aside(path)
+            ValueFiles(path).set_aside()
+            ValueFiles(draft).folder.rename(ValueFiles(path).folder)  # The export has made it.
             draft.rename(path)
             sync_folder(state)
             if (source.fence() or Fence("", "")).mover != mover:
@@ -228,8 +231,7 @@ def _files_of(path: Path) -> list[Path]:
 def _remove(path: Path) -> None:
     for file in (*_files_of(path), path.with_name(f"{path.name}.lock")):
         file.unlink(missing_ok=True)
-    with suppress(FileNotFoundError):
-        ValueFiles(path).folder.rmdir()
+    shutil.rmtree(ValueFiles(path).folder, ignore_errors=True)
 
 
 def _set_aside(path: Path) -> None:

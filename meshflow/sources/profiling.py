@@ -10,7 +10,6 @@ For this reason a profile names only modules that are imported before any task r
 files may change the environment, the profile has no kind, so that nodes learn no further imports.
 """
 
-import io
 import linecache
 import os
 import re
@@ -27,6 +26,7 @@ from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, 
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LongLivedPickler
 from meshflow.pickling.pickler import PROTOCOL
+from meshflow.pickling.run_data import Output
 from meshflow.protocol.profile import Profile
 from meshflow.sources.snapshot import Snapshot
 
@@ -60,17 +60,17 @@ class References:
         """The names in code that is sent by value, by the file of this code."""
 
     def dump(self, code: object) -> bytes:
-        """The pickle of functions and classes. Raises all exceptions of pickling."""
-        file = io.BytesIO()
+        """The pickle of functions and classes, or its outline. Raises all exceptions of pickling."""
+        output = Output()
         with user_modules.shipping():
-            _RecordingPickler(file, self).dump(code)
-        self.pickles.append(file.getvalue())
+            _RecordingPickler(output, self).dump(code)
+        self.pickles.append(output.take())
         return self.pickles[-1]
 
 
 class _RecordingPickler(LongLivedPickler):
-    def __init__(self, file: io.BytesIO, references: References) -> None:
-        super().__init__(file, PROTOCOL, is_warm=references.is_warm)
+    def __init__(self, output: Output, references: References) -> None:
+        super().__init__(output, PROTOCOL, is_warm=references.is_warm, buffer_callback=output.is_in_band)
         self._references = references
 
     def reducer_override(self, obj: object) -> Any:

@@ -11,6 +11,7 @@ Invariants:
 import os
 import sqlite3
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from meshflow.event_log import log_problem
@@ -18,9 +19,9 @@ from meshflow.ids import KEYSPACE, RunId
 from meshflow.protocol import parts
 from meshflow.protocol.requests import CopyBlob, PutBlob
 from meshflow.store.rules import VALUE_BLOBS
-from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
+from meshflow.store.value_files import MIN_FILE_BYTES, RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
-from meshflow.system.memory_file import MemoryFile
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 _IS_FILE = "typeof(data) = 'text'"
 
@@ -61,6 +62,12 @@ class SqliteBlobs:
         check_blob(key, data)
         if data:
             self._check_free_space(key)
+        if len(data) >= MIN_FILE_BYTES and key.startswith(parts.DATA):  # No older version reads these.
+            with suppress(OSError):
+                name, file = self._files.write(write_memory_file([data]))
+                file.close()  # Nobody collects before this transaction has ended.
+                return self.put_file(run, key, name)
+        self.may_have_garbage |= not data
         return self._write(run, key, data)
 
     def put_file(self, run: RunId, key: str, name: str) -> bool:
@@ -114,7 +121,7 @@ class SqliteBlobs:
             elif (file := self._files.open(data)) is None:
                 log_problem(f"the value {key!r} is left out: {self._files.folder / data} is missing or incomplete")
             else:
-                if parts.is_in_parts(run, len(file)):
+                if parts.is_in_parts(run, key, len(file)):
                     for part, start, size_bytes in parts.Head(key, len(file)).parts():
                         if self._select_one("1", run, part) is None:
                             yield PutBlob(run, part, file.read(start, size_bytes))
@@ -162,4 +169,4 @@ class SqliteBlobs:
 
 def _content(run: RunId, key: str, file: MemoryFile) -> bytes:
     """What other stores have under the key of this value."""
-    return parts.Head(key, len(file)).encode() if parts.is_in_parts(run, len(file)) else file.flatten()
+    return parts.Head(key, len(file)).encode() if parts.is_in_parts(run, key, len(file)) else file.flatten()

@@ -18,32 +18,84 @@ from typing import Any
 from meshflow.errors import MeshflowError
 from meshflow.models.wiring import Cell, ValueOf, map_leaves
 from meshflow.pickling import pickler, random_streams
+from meshflow.pickling.kept_value import KeptValue
+from meshflow.pickling.run_data import MIN_BYTES
+from meshflow.system.buffers import start_of
 
-_CONSTANT = (str, bytes, int, float, type(None), ValueOf, Cell, PurePath, range, date, timedelta, type, Number)
+_CONSTANT = (
+    str,
+    bytes,
+    int,
+    float,
+    type(None),
+    ValueOf,
+    Cell,
+    PurePath,
+    range,
+    date,
+    timedelta,
+    type,
+    Number,
+    KeptValue,
+)
+
+State = tuple[bytes, list[bytes | bytearray]]
+"""A pickle, and copies of its large buffers."""
 
 
-def state_of(value: object, *, is_copy: bool = True) -> bytes:
-    """The value as it is now; empty if it cannot change, or cannot be sent. `is_copy`: nobody else has its lists and
-    dictionaries. Random generators do not count, because each task has its own streams."""
-    variable: list[object] = [] if is_copy or _is_constant(value) else [value]
-    map_leaves(value, lambda leaf: None if _is_constant(leaf) else variable.append(leaf))
-    if not variable or any(any(random_streams.generators_in(each)) for each in variable):
-        return b""
-    try:
-        return pickler.dumps(value)
-    except MeshflowError:  # Packing reports it.
-        return b""
+class States:
+    """Makes the states of values. Equal ones share their memory."""
+
+    def __init__(self) -> None:
+        self._texts: dict[bytes, bytes] = {}
+        self._copies: dict[tuple[int, int], bytearray] = {}
+        """The last content of each large buffer, by its address and size."""
+        self._restored: dict[tuple[int, ...], tuple[object, Any]] = {}
+
+    def of(self, value: object, *, is_copy: bool = True) -> State | None:
+        """The value as it is now; None if it cannot change, or cannot be sent. `is_copy`: nobody else has its lists and
+        dictionaries. Random generators do not count, because each task has its own streams."""
+        variable: list[object] = [] if is_copy or _is_constant(value) else [value]
+        map_leaves(value, lambda leaf: None if _is_constant(leaf) else variable.append(leaf))
+        if not variable or any(any(random_streams.generators_in(each)) for each in variable):
+            return None
+        try:
+            parts, large = pickler.dump_parts(value, MIN_BYTES)
+        except MeshflowError:  # Packing reports it.
+            return None
+        pickled = b"".join(parts)
+        return self._texts.setdefault(pickled, pickled), [*map(self._copy, large)]
+
+    def as_it_was(self, value: Any, state: State | None) -> Any:
+        """The value, or a copy with this earlier state if it has changed since. It must not change any more."""
+        if state is None:
+            return value
+        pickled, large = state
+        key = id(value), id(pickled), *map(id, large)
+        if key not in self._restored:
+            is_same = self.of(value, is_copy=False) == state
+            self._restored[key] = (value, state), value if is_same else _load(state)
+        return self._restored[key][1]
+
+    def _copy(self, piece: pickler.Large) -> bytes | bytearray:
+        if isinstance(piece, bytes):
+            return self._texts.setdefault(piece, piece)
+        place = start_of(piece), len(piece)
+        if place not in self._copies or self._copies[place] != piece:
+            self._copies[place] = bytearray(piece)
+        return self._copies[place]
 
 
-def as_it_was(value: Any, state: bytes) -> Any:
-    """The value, or a copy with this earlier `state_of` it if it has changed since."""
-    return pickler.loads(state) if state and state_of(value, is_copy=False) != state else value
+def _load(state: State) -> Any:
+    pickled, large = state
+    return pickler.loads(pickled, [each if isinstance(each, bytes) else memoryview(each) for each in large])
 
 
 def as_generated(elements: Iterable[Any]) -> list[Any]:
     """The elements, each as it was when it came. A generator may fill one buffer again and again."""
-    found = [(each, state_of(each, is_copy=False)) for each in elements]
-    return [as_it_was(each, state) for each, state in found]
+    states = States()
+    found = [(each, states.of(each, is_copy=False)) for each in elements]
+    return [states.as_it_was(each, state) for each, state in found]
 
 
 def _is_constant(value: object) -> bool:

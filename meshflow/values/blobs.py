@@ -29,6 +29,7 @@ from meshflow.protocol.requests import Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import StoreThread
 from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.values import handover
 from meshflow.values.exchange import Exchange
 from meshflow.values.large_values import Callback, LargeValues
 from meshflow.values.shelf import Shelf
@@ -105,6 +106,19 @@ class Blobs:
                 fetched(key, local)
             else:
                 self._fetch_input(job.attempt.run, value, partial(fetched, key))
+
+    def hand_over(self, run: RunId, value: Value, inbox: NodeId, then: Callable[[str], None]) -> None:
+        """Pass data of a run to a task process, if it exists. `then` gets the reason for a failure, or nothing."""
+
+        def fetched(found: Found) -> None:
+            if isinstance(found, MemoryFile) and not handover.send(inbox, 0, found):
+                found = Refused("the node cannot pass on its file")
+            then(f"its data cannot be read: {found.reason}" if isinstance(found, Refused) else "")
+
+        if (local := self.find(value.blob)) is not None:
+            fetched(local)
+        else:
+            self._fetch(run, value, fetched)
 
     def save_result(
         self,

@@ -49,13 +49,13 @@ class StoredValues:
         def offered(is_stored: bool) -> None:
             if is_stored:
                 then(Value(b"", key, len(memory_file)))
-            elif self._fits_requests(run, len(memory_file)):
+            elif self._fits_requests(run, key, len(memory_file)):
                 self._write(run, key, memory_file, then)
             else:
                 then(Refused("it is too large for a message, and the node with the store cannot fetch it from here"))
 
         if self._uses_proxy(len(memory_file)):
-            self._proxy.put(run, key, offered, must_wait=not self._fits_requests(run, len(memory_file)))
+            self._proxy.put(run, key, offered, must_wait=not self._fits_requests(run, key, len(memory_file)))
         else:
             self._write(run, key, memory_file, then)
 
@@ -63,13 +63,15 @@ class StoredValues:
         """Get a value."""
 
         def tried(found: Found) -> None:
-            if found is None and self._fits_requests(run, value.size_bytes):
+            if found is None and self._fits_requests(run, value.blob, value.size_bytes):
                 self._storage.ask([GetBlob(workflow_of(run), value.blob)], partial(self._read, run, then))
             else:
                 then(found)
 
         if self._uses_proxy(value.size_bytes):
-            self._proxy.get(run, value.blob, tried, must_wait=not self._fits_requests(run, value.size_bytes))
+            self._proxy.get(
+                run, value.blob, tried, must_wait=not self._fits_requests(run, value.blob, value.size_bytes)
+            )
         elif value.size_bytes >= MIN_FILE_BYTES:
             self._large.get_file(run, value.blob, tried)
         else:
@@ -78,15 +80,15 @@ class StoredValues:
     def _uses_proxy(self, size_bytes: int) -> bool:
         return size_bytes >= min(MIN_FILE_BYTES, self._max_sent_bytes + 1) and not self._node.membership.me.has_store
 
-    def _fits_requests(self, run: RunId, size_bytes: int) -> bool:
+    def _fits_requests(self, run: RunId, key: str, size_bytes: int) -> bool:
         is_sent = not self._node.membership.me.has_store
-        return not is_sent or size_bytes <= self._max_sent_bytes or parts.is_in_parts(run, size_bytes)
+        return not is_sent or size_bytes <= self._max_sent_bytes or parts.is_in_parts(run, key, size_bytes)
 
     def _write(self, run: RunId, key: str, memory_file: MemoryFile, then: Callback) -> None:
         def filed(is_stored: bool) -> None:
             if is_stored:
                 stored(Value(b"", key, len(memory_file)))
-            elif parts.is_in_parts(run, len(memory_file)):
+            elif parts.is_in_parts(run, key, len(memory_file)):
                 self._large.put_parts(run, key, memory_file, stored)
             else:
                 try:

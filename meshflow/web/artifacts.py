@@ -26,9 +26,11 @@ from meshflow.models.datastore import decode
 from meshflow.models.task_data import MultiTaskData, append_instance_result, empty_map_result, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.passwords import hide_passwords, is_secret_name
+from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
+from meshflow.session.runs.data import fetcher
 from meshflow.session.runs.exports import copy_file, export, format_of
 from meshflow.session.runs.results import Pickle, available_results, find_result, save_requester
 from meshflow.session.runs.return_values import load_result, size_bytes, split_task, user_data
@@ -356,5 +358,6 @@ def _document(client: "Client", run: RunId) -> Any:
     """It has the arguments of the run, whose secrets no view shows."""
     match client.ask(GetField(run, "data", "")):
         case (True, dict() as fields):
-            return without_secrets(decode(fields, "data"))
+            with fetched_by(fetcher(client, run)):
+                return without_secrets(decode(fields, "data"))
     return {}

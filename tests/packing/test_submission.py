@@ -158,7 +158,7 @@ def test_unpicklable_task_error_names_task(load: Load) -> None:
         pack(workflow, max_bytes=10)
 
 
-def test_task_over_message_size_limit_is_rejected(load: Load) -> None:
+def test_task_over_message_size_limit_is_rejected_if_its_data_must_stay_in_it(load: Load) -> None:
     workflow = load(
         "table = bytes(40_000_000)\ndef init(*_):\n    len(table)\n"
         "d = Dag('d')\nd.define({BaseTask('large', callback_init=init): None})"
@@ -166,7 +166,7 @@ def test_task_over_message_size_limit_is_rejected(load: Load) -> None:
     with pytest.raises(
         PickleFailed, match=r"task 'large' cannot be pickled: it takes 400\d+ bytes, more than the limit"
     ):
-        pack(workflow)
+        pack(workflow).without_data()
 
 
 def test_ten_thousand_tasks_are_packed_in_well_under_a_second(load: Load) -> None:

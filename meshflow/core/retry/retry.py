@@ -42,7 +42,7 @@ from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import Record
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
-from meshflow.protocol.parts import MAX_WHOLE_BYTES, Head
+from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (
     Batch,
     DagEnded,
@@ -471,6 +471,10 @@ class Retry:
             (exists,) = yield from self._ask(CopyBlob(self._new, self._old.run, key))
             if not exists and not spec.loader:  # A loader that has failed has stored nothing.
                 raise self._refusal(f"its definition lacks {key!r}; submit it again")
+        (listed,) = yield from self._ask(GetBlob(self._old.run, DATA_KEYS))
+        for key in (*listed.decode().split(), DATA_KEYS) if isinstance(listed, bytes) else ():
+            if (yield from self._ask(CopyBlob(self._new, self._old.run, key)))[0] is not True:
+                raise self._refusal(f"the data {key!r} of its tasks is gone; submit it again")
 
     def _copy_document(self) -> Steps[None]:
         meta = {"name": self._old.name, "queue": self._old.queue, "start_time": instant(self._wall_at)}

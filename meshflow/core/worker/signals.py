@@ -17,6 +17,9 @@ from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
+FETCH_DATA = "fetch_data"
+"""The action by which a task asks its node for the file of large data (`pickling/run_data.py`). It goes to no run."""
+
 LEND_SLOT, RECLAIM_SLOT = "lend_slot", "want_slot"
 """Messages from a task that only its node gets: the task waits for something of its own, and does not need its slot;
 the task no longer waits."""

@@ -21,13 +21,13 @@ from itertools import starmap
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
-from meshflow.core.worker.signals import LEND_SLOT, RECLAIM_SLOT
+from meshflow.core.worker.signals import FETCH_DATA, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
-from meshflow.ids import RunId
+from meshflow.ids import NodeId, RunId
 from meshflow.models.signal import Request, Response
 from meshflow.packing import datasets
-from meshflow.pickling import manager_proxies
+from meshflow.pickling import manager_proxies, run_data
 from meshflow.pickling.buffers import files
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
@@ -57,6 +57,7 @@ from meshflow.sources import importer
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import Progress
+from meshflow.values import handover
 
 _MAX_FRAME_BYTES = 2**32 - 1
 """The limit of msgpack. The node creates the frames, and has already checked its own limits."""
@@ -113,6 +114,7 @@ class NodeLink:
             self._fetch_code, code_folder.path, observer.paused, code_folder.spare_path
         )
         manager_proxies.runs_tasks = True
+        run_data.fetch_for_task = self._fetch_data
         while True:
             if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
                 files.clear()
@@ -219,6 +221,17 @@ class NodeLink:
         """The code that the running task imports."""
         answer = self.ask_for_cached(self._number, GetBlob(RunId(snapshot), FILES), _CODE_S)
         return answer if isinstance(answer, bytes) else None
+
+    def _fetch_data(self, key: str, size_bytes: int) -> MemoryFile | None:
+        """Large data of the running task's run. The node has handed its file over when it answers."""
+        inbox = NodeId(os.urandom(16).hex())
+        with handover.listen(inbox) as listener:
+            arguments = wire.encode_value({"key": key, "size_bytes": size_bytes, "inbox": inbox})
+            if error := self.ask(self._number, SignalRequest, FETCH_DATA, arguments, None).error:
+                raise RequestFailed(error)
+            peer = handover.accept(listener)
+        received = None if peer is None else handover.receive(peer)
+        return None if received is None else received[1]
 
     def send_store_request(self, number: int, request: StoreRequest) -> None:
         """Send a request to the store, without waiting for an answer.

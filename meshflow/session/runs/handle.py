@@ -24,6 +24,7 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription, Subscription
 from meshflow.session.connection.waiters import Waiter
+from meshflow.session.runs.data import fetcher
 from meshflow.session.runs.results import find_result, result_task, save_requester
 from meshflow.session.runs.unserved_queues import QueueMonitor
 from meshflow.store.remote import TooLargeForMesh
@@ -138,7 +139,7 @@ class RunHandle:
         only if `keep_data` was set."""
         from meshflow.models.datastore import DataStoreDocument
 
-        return DataStoreDocument(self._client.ask, self.id)
+        return DataStoreDocument(self._client.ask, self.id, fetcher(self._client, self.id))
 
     def follow(
         self, *, with_output: bool = True, with_events: bool = True, mesh: Mesh | None = None

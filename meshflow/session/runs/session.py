@@ -141,6 +141,7 @@ class Session:
             UsageError: the store refuses the arguments, the time has passed, or the `id` is that of another submission.
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
+        from meshflow.session.runs.data import for_nodes, save_data
         from meshflow.session.runs.start_times import start_of
         from meshflow.session.runs.upgrade_check import check_nodes
 
@@ -150,12 +151,14 @@ class Session:
             )
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now)
-        record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
+        submission = for_nodes(submission, self.mesh)
+        record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
             return earlier
         check_nodes(record, submission, self.mesh)
         save_code(self, submission)
+        save_data(self.mesh, run, submission.data)
         with run_id_in_errors(record.run):
             for request in requests:
                 answer = self.ask(request)

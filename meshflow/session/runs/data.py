@@ -1,0 +1,73 @@
+"""Stores and fetches the large data of a run's tasks and arguments (`pickling/run_data.py`)."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from meshflow.errors import DataStoreValueError, PickleFailed, UsageError
+from meshflow.ids import RunId
+from meshflow.protocol import parts
+from meshflow.protocol.records import Value
+from meshflow.protocol.requests import PutBlob, Refused
+from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.store.base import perform_steps
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
+    from meshflow.pickling.pickler import Large
+    from meshflow.pickling.run_data import Fetch
+    from meshflow.session.runs.session import Session
+
+_DATA_BUILD = 9
+
+
+def for_nodes(submission: "Submission", mesh: Mesh) -> "Submission":
+    """The submission in a form that all nodes can load.
+
+    Raises:
+        UsageError: there is none; the message names the nodes to upgrade.
+    """
+    if not submission.data:
+        return submission
+    with suppress(NoMesh):
+        mesh.nodes()  # Others may have joined since this client has last heard of them.
+    old = sorted(each.name for each in mesh.living() if each.build < _DATA_BUILD and not each.is_keeper)
+    try:
+        return submission.without_data() if old else submission
+    except (PickleFailed, DataStoreValueError) as problem:
+        raise UsageError(f"{problem}; or upgrade {', '.join(old)}, because only older nodes have this limit") from None
+
+
+def fetcher(client: "Session", run: RunId) -> "Fetch":
+    """The function by which a program gets the data of a run."""
+    return lambda key, size_bytes: client.mesh.fetch(run, Value(b"", key, size_bytes))
+
+
+def save_data(mesh: Mesh, run: RunId, data: Mapping[str, "Large"], earlier: RunId | None = None) -> None:
+    """Save the data of a run, before its record. What the run `earlier` has is copied within the store.
+
+    Raises:
+        UsageError: the store refuses it.
+        NoMesh, StoreUnavailable: the mesh or its store did not answer.
+    """
+    if data and (refused := perform_steps(mesh, _save_all(run, data, earlier))):
+        raise UsageError(f"the data in the tasks and arguments of the workflow cannot be stored: {refused.reason}")
+
+
+def _save_all(run: RunId, data: Mapping[str, "Large"], earlier: RunId | None) -> parts.Steps[Refused | None]:
+    listed: list[str] = []
+    for key, content in data.items():
+        head = parts.Head(key, len(content)) if parts.is_in_parts(run, key, len(content)) else None
+        keys = [key] if head is None else [*(part for part, _, _ in head.parts()), key]
+        listed += keys
+        is_copied = earlier is not None and (yield from parts.copy(run, earlier, keys))
+        if not is_copied and (refused := (yield from _write(run, key, head, memoryview(content)))):
+            return refused
+    return (yield from _write(run, parts.DATA_KEYS, None, memoryview("\n".join(listed).encode())))
+
+
+def _write(run: RunId, key: str, head: parts.Head | None, content: memoryview) -> parts.Steps[Refused | None]:
+    if head is not None:
+        return (yield from parts.write(run, key, head, lambda start, size: bytes(content[start : start + size])))
+    (answer,) = yield (PutBlob(run, key, bytes(content)),)
+    return answer if isinstance(answer, Refused) else None
