@@ -6,7 +6,8 @@ from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.wiring import Handle, Wiring, map_leaves
-from meshflow.pickling.pickler import dumps
+from meshflow.pickling.pickler import dump_parts
+from meshflow.pickling.run_data import MIN_BYTES
 from meshflow.tasks.mapping import MAX_ROWS, as_list
 
 
@@ -47,7 +48,7 @@ def wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: 
     """An argument in which handles were replaced by placeholders. It was checked that it can be sent."""
     try:
         wired = map_leaves(value, wire)
-        dumps(wired)
+        dump_parts(wired, MIN_BYTES)
     except RecursionError:
         raise UsageError(f"argument {parameter!r} of task {task!r} is nested too deep, or contains itself") from None
     except PickleFailed as exc:

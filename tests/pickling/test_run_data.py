@@ -12,7 +12,9 @@ from meshflow.models.datastore import decode
 from meshflow.models.workflow import Workflow
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.submission import Submission, pack
+from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES
 from meshflow.pickling.run_data import MIN_BYTES, fetched_by
+from tests.skips import STRESS
 
 COUNT = MIN_BYTES // 4
 
@@ -67,6 +69,12 @@ def test_each_task_gets_an_array_as_it_was_at_its_call() -> None:
 
     submission = packed(body)
     assert ([each[-1] for each in loaded(submission)], len(submission.data)) == ([0, 1, 1, 2], 3)
+
+
+@STRESS
+def test_an_argument_may_be_larger_than_any_pickle() -> None:
+    values = np.zeros(MAX_PAYLOAD_BYTES + 1, dtype=np.uint8)
+    assert [len(each) for each in packed(lambda: use(0, values)).data.values()] == [len(values)]
 
 
 def test_fingerprints_follow_the_content_of_huge_data() -> None:
