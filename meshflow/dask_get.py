@@ -25,7 +25,6 @@ from dask._task_spec import Alias, GraphNode, convert_legacy_graph, fuse_linear_
 from dask.core import flatten
 from dask.local import get_async, get_sync
 from dask.optimization import cull
-from dask.system import CPU_COUNT
 from dask.utils import ensure_dict, key_split
 
 from meshflow.client.adapters import NamedFunction, slot_count
@@ -42,6 +41,12 @@ share a message. But dask starts with tasks that free memory, so more submitted 
 
 _STORE_KEY = "store-map"
 """The keys of tasks contain this text if `dask.array.store` uses them to write into its target."""
+
+_SHUFFLE_FOLDERS = ("partd", "zpartd")
+"""The names of the tasks that make the folder of a shuffle. All that use it must run on one host."""
+
+# Dask chooses the method when it builds a graph, before it knows the scheduler. Its own choice needs one disk.
+dask.config.update_defaults({"dataframe": {"shuffle": {"method": "tasks"}}})
 
 
 def get(
@@ -60,7 +65,8 @@ def get(
     `shared_client`. `num_workers` is the maximum number of running tasks; None: the value in dask's configuration, else
     some for each slot. Other options of dask's schedulers are passed on; `rerun_exceptions_locally` has no effect.
     Inside a task process, the graph is computed in this process. Tasks that write into an object of this program, such
-    as an array or an open file, are computed by threads of this program, and so are tasks that cannot be pickled.
+    as an array or an open file, are computed by one thread of this program. So are tasks that cannot be pickled, and
+    shuffles through a folder.
 
     Raises:
         Any exception of the first task that fails; the other tasks are ended.
@@ -76,18 +82,20 @@ def get(
     count = num_workers or dask.config.get("num_workers", None) or _TASKS_PER_SLOT * max(1, slot_count(client, queue))
     scope = client.options(queue=queue)
     pending: set[CallFuture[Any]] = set()
+    folders = {key for key in graph if key_split(key) in _SHUFFLE_FOLDERS}
 
     def submit(function: Callable[..., Any], tasks: list[tuple[Any, ...]]) -> Future[Any]:
         key = tasks[0][0]
-        if _STORE_KEY not in str(key):
+        if _STORE_KEY not in str(key) and folders.isdisjoint((key, *graph[key].dependencies)):
             with suppress(PickleFailed):
                 future = scope.submit(NamedFunction(function, key_split(key)), tasks)
                 pending.add(future)
                 future.add_done_callback(pending.discard)  # The future holds its result.
                 return future
-        return threads.submit(function, tasks)
+        return thread.submit(function, tasks)
 
-    with ThreadPoolExecutor(CPU_COUNT, "meshflow-dask") as threads:
+    # With several threads, the locks that values bring from different processes would not exclude each other.
+    with ThreadPoolExecutor(1, "meshflow-dask") as thread:
         try:
             return get_async(submit, count, graph, keys, get_id=_worker_id, **kwargs)
         finally:

@@ -172,3 +172,23 @@ def test_dask_callbacks_receive_worker_of_each_task(on_mesh: Get) -> None:
     with Watching() as watching:
         process = dask.delayed(os.getpid)().compute(scheduler=on_mesh)
     assert [place.rpartition("/")[2] for place in watching.places] == [str(process)]
+
+
+def test_bag_is_grouped_without_a_folder_by_default() -> None:
+    bags = pytest.importorskip("dask.bag")
+    graph = bags.from_sequence("abca", npartitions=2).groupby(str.upper).__dask_graph__()
+    assert not [key for key in graph if "partd" in str(key)]
+
+
+def test_shuffle_through_a_folder_stays_in_the_program(on_mesh: Get) -> None:
+    """Each host would have its own folder, with a part of the rows."""
+    bags = pytest.importorskip("dask.bag")
+    bag = bags.from_sequence("abca" * 5, npartitions=4)
+    groups = bag.groupby(lambda _: os.getpid(), shuffle="disk").compute(scheduler=on_mesh)
+    assert [(process, len(values)) for process, values in groups] == [(os.getpid(), 20)]
+
+
+def test_tasks_of_the_program_share_one_thread(on_mesh: Get) -> None:
+    """Values from different processes bring different locks for one library, such as HDF5."""
+    thread_of = dask.delayed(lambda _: time.sleep(0.02) or threading.get_ident())
+    assert len(set(dask.compute(*[thread_of(threading.Lock()) for _ in range(6)], scheduler=on_mesh))) == 1
