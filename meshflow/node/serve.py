@@ -255,7 +255,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     try:
         shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
         moved = asyncio.Event()
-        registering = loop.create_task(_stay_registered(folder, node, moved, "" if local else options.key_file))
+        registering = loop.create_task(_stay_registered(folder, shell, moved, local, options.key_file))
         await asyncio.sleep(0)
         await redis.start()
         shell.pollers += [Collector().collect_if_due, redis.poll, partial(_follow_host, shell, locator, moved)]
@@ -370,14 +370,19 @@ def _holders(node: Node, join: Sequence[str]) -> list[Destination]:
     return [Endpoints(None, seeds), *seeds] if len(seeds) > 1 else [*seeds]
 
 
-async def _stay_registered(folder: RuntimeFolder, node: Node, moved: asyncio.Event, key_file: str | None) -> None:
+async def _stay_registered(
+    folder: RuntimeFolder, shell: NodeLoop, moved: asyncio.Event, earlier: Sequence[str], key_file: str | None
+) -> None:
+    """`earlier` are the addresses of the nodes that were registered before this one. They are among its seeds."""
     started_at = time.time()
     while True:
-        member = node.membership.me
+        member = shell.node.membership.me
         try:
-            if key_file:
+            if key_file and not earlier:
                 folder.link_key_file(Path(key_file))
             folder.register(member.id, member.name, member.address, started_at)
+            # Of two nodes that start together, and have found the folder empty, at least one now sees the other.
+            shell.contact([entry.address for entry in folder.peers() if entry.address not in earlier])
         except MeshflowError as problem:  # The disk may be full for a while. Only new nodes and clients need this.
             log_problem(f"new nodes and clients on this host cannot find this node: {problem}")
         with suppress(TimeoutError):

@@ -157,6 +157,7 @@ def test_stores_that_differ_or_fail_and_a_node_that_has_died(mesh: RealMesh) -> 
     for name in "ab":
         mesh.start(name, ("dag",), 1, "--store", str(mesh.work / f"{name}.sqlite"))
     mesh.await_ready()
+    mesh.await_nodes(2)  # Only a node that the mesh has known can be missed.
     assert await_finding("several_stores").startswith("the nodes write to 2 stores")
     mesh.kill("b")
     assert "cannot reach node b" in await_finding("dead_node")
