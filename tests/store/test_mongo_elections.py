@@ -147,10 +147,12 @@ def test_nothing_of_a_batch_outlives_its_rolled_back_beginning(
         try:
             with pytest.raises(StoreUnavailable, match="primary has changed"):
                 store.perform(BATCH)
-            assert_lost_whole_and_repeatable(store)
         finally:
             replica_set.servers[primary].send_signal(signal.SIGCONT)
             replica_set.cut_off(primary, is_cut=False)
+        # The third server may have chosen the frozen one as its source, and then there was no majority.
+        replica_set.await_whole()
+        assert_lost_whole_and_repeatable(store)
 
 
 def test_no_answer_rests_on_what_only_a_cut_off_primary_has(
