@@ -27,6 +27,16 @@ PASSING_BYTES = 6 * VALUE_BYTES
 HONEST = {"MALLOC_MMAP_THRESHOLD_": "1000000"}
 """Has the allocator give large blocks back at once, so that the memory of a process says what it keeps."""
 
+WITHOUT_FILES = """
+import sys
+from meshflow.cli import main
+from meshflow.values import stored_values
+
+stored_values._FILES_BUILD = sys.maxsize
+main()
+"""
+"""A node that saves large results by requests, as with MongoDB, or beside an older node."""
+
 LARGE = f"""
 import os, time
 from pathlib import Path
@@ -70,7 +80,7 @@ def spooled_bytes(mesh: RealMesh) -> int:
 
 @STRESS
 def test_large_results_spool_to_disk_during_store_outage_and_are_recorded_once(make_mesh: MakeMesh) -> None:
-    mesh = make_mesh(environment=HONEST)
+    mesh = make_mesh(environment=HONEST, program=("-c", WITHOUT_FILES))
     mesh.start("driver", ("workflow", "dag"), 1)
     mesh.start("worker", ("task",), COUNT)
     mesh.await_ready()
