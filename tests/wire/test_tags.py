@@ -54,7 +54,8 @@ FROZEN = """
     120 AskVote, 121 Vote, 122 AskAccept, 123 Accepted, 124 AskLayout, 125 Decided, 126 AskToKeep, 127 Settled, 128
     AskTogether, 129 Follow, 130 Followed, 131 ShardData, 132 Ask, 133 Answers, 134 AnswerForShards, 135 Delivered,
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,
-    141 CreateDocument, 142 ReplicaOffer, 143 Replica
+    141 CreateDocument, 142 ReplicaOffer, 143 Replica,
+170 PutFile, 171 FindFile
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
 
