@@ -16,7 +16,7 @@ from pickle import PickleBuffer
 from typing import Any
 
 from meshflow.errors import MeshflowError
-from meshflow.pickling import buffers, pickler
+from meshflow.pickling import pickler
 from meshflow.pickling.pickler import Large, TaskUnpickler
 from meshflow.protocol import wire
 from meshflow.protocol.parts import DATA
@@ -178,5 +178,7 @@ def _piece(key: str, size_bytes: int, is_bytes: bool) -> Large:
     if found is None or len(found) != size_bytes:
         raise MeshflowError(f"its data {key!r} of {size_bytes} bytes is not in the store; submit the workflow again")
     if isinstance(found, MemoryFile):
-        return found.flatten() if is_bytes else buffers.view_of(found)
+        from meshflow.pickling.buffers import view_of  # A command that submits does not need msgpack.
+
+        return found.flatten() if is_bytes else view_of(found)
     return bytes(found) if is_bytes else memoryview(bytearray(found))
