@@ -27,7 +27,7 @@ from meshflow.core.worker.worker import Worker
 from meshflow.ids import NodeId, is_calls
 from meshflow.protocol.asks import OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
+from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
 from meshflow.protocol.client_messages import (
     AskStatus,
     Drain,
@@ -283,6 +283,9 @@ class Node:
                 return self._runs.signal(sender, message, now)
             case BlobsDone() | BlobsWanted():
                 return self.inventory.handle(sender, message)
+            case BlobsNeeded(run=run, values=values):
+                self._worker.needed(run, values)
+                return []
             case BlobsKept():
                 return self._runs.reports(sender, message, now)
             case SignalAnswer():

@@ -39,6 +39,7 @@ from meshflow.protocol.effects import (
     DropBlobs,
     Effect,
     Emit,
+    FetchBlobs,
     Forget,
     Kill,
     NotifyStopping,
@@ -325,6 +326,8 @@ class NodeLoop:
                     self.transport.forget(peer)
                 case SaveBlobs(run=run, keys=keys, number=number):
                     self._blobs.put_all_into_store(run, keys, partial(self._blobs_saved, number))
+                case FetchBlobs(run=run, values=values):
+                    self._blobs.fetch_ahead(run, values)
                 case DropBlobs(run=run, keys=keys):
                     self._blobs.drop(run, keys)
 

@@ -1,6 +1,7 @@
 """Messages between the owner of a dag run and the nodes that have its large values (`inventory.py`)."""
 
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
 
@@ -10,6 +11,13 @@ class BlobsDone(Struct, tag=30):
     run: RunId
     keys: tuple[str, ...]
     """Empty: all blobs of the run."""
+
+
+class BlobsNeeded(Struct, tag=37):
+    """Owner to node: a job that you will probably get next needs these values. Fetch them while your slots work."""
+
+    run: RunId
+    values: tuple[Value, ...]
 
 
 class BlobsWanted(Struct, tag=31):

@@ -23,7 +23,7 @@ from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
 
-_REPEATED = ("queue", "payload", "fingerprint")
+_REPEATED = ("queue", "payload", "fingerprint", "kind")
 """Fields in which thousands of values contain the same text. The text is sent only once."""
 
 

@@ -5,6 +5,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.events import Event
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.messages import Message
+from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import Struct
 
@@ -85,6 +86,13 @@ class DropBlobs(Struct):
     keys: tuple[str, ...]
 
 
+class FetchBlobs(Struct):
+    """Copy these values to this node when no job waits for others, if there is room. Nobody learns of a failure."""
+
+    run: RunId
+    values: tuple[Value, ...]
+
+
 class SaveBlobs(Struct):
     """Save these blobs in the store under the same keys, and also keep them here. When all existing ones are saved, the
     shell calls `Node.inventory.kept(number)`."""
@@ -117,6 +125,7 @@ Effect = (
     | NotifyStopping
     | AnswerTask
     | DropBlobs
+    | FetchBlobs
     | SaveBlobs
     | Emit
     | Forget

@@ -7,7 +7,7 @@ results. Messages contain durations, but no points in time, except wall-clock ti
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKept, BlobsWanted
+from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
 from meshflow.protocol.client_messages import (
     AskStatus,
     Drain,
@@ -137,6 +137,8 @@ class Want(Struct, tag=50):
     """The time since a node has last booked one of them."""
     holds: bool = False
     """Whether the node should keep for one of them what becomes free."""
+    place: int = 0
+    """The number of other wants of the same run that go first, because their tasks have a longer way to its end."""
 
 
 class Wanted(Struct, tag=35):
@@ -361,6 +363,7 @@ Message = (
     | AskInspection
     | Inspected
     | BlobsDone
+    | BlobsNeeded
     | BlobsWanted
     | BlobsKept
     | AskBlob

@@ -40,6 +40,8 @@ from meshflow.values.ticket_port import AT_ONCE
 _AT_ONCE_BYTES = 256 * 1024 * 1024
 """The maximum total size of values that are fetched at the same time. A single value may be larger."""
 
+_MAX_AHEAD = 256
+
 
 class MissingInputs(Struct):
     """The inputs of a job that are not available."""
@@ -79,6 +81,8 @@ class Blobs:
         self._stored = StoredValues(node, storage, large, proxy, shelf, transport.max_message_bytes - MARGIN_BYTES)
         self._fetches: dict[str, _Fetch] = {}
         self._waiting: deque[_Fetch] = deque()
+        self._ahead: deque[_Fetch] = deque(maxlen=_MAX_AHEAD)
+        """What no job needs yet. It is fetched one by one, while nothing else is."""
         self._running_count = self._running_bytes = 0
 
     def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | MissingInputs], None]) -> None:
@@ -120,6 +124,11 @@ class Blobs:
         else:
             self._fetch(run, value, fetched)
 
+    def fetch_ahead(self, run: RunId, values: Sequence[Value]) -> None:
+        """Fetch values that a job will probably need, if there is room for them in memory."""
+        self._ahead += [_Fetch(run, value) for value in values]
+        self._start_fetches()
+
     def save_result(
         self,
         attempt: Attempt,
@@ -160,6 +169,8 @@ class Blobs:
     def drop(self, run: RunId, keys: tuple[str, ...]) -> None:
         """Remove blobs that are no longer needed; empty: all blobs of the run."""
         self._shelf.drop(run, keys)
+        for fetch in [each for each in self._ahead if each.run == run and (not keys or each.value.blob in keys)]:
+            self._ahead.remove(fetch)
 
     def _cache_copy(self, run: RunId, key: str, memory_file: MemoryFile) -> None:
         self._shelf.put(run, key, memory_file, is_copy=True)
@@ -250,6 +261,10 @@ class Blobs:
         self._start_fetches()
 
     def _start_fetches(self) -> None:
+        while self._ahead and not self._fetches:
+            value = (fetch := self._ahead.popleft()).value
+            if self.find(value.blob) is None and self._shelf.has_room_for(value.size_bytes):
+                self._fetch(fetch.run, value, lambda _: None)
         while self._waiting and self._running_count < AT_ONCE:
             size_bytes = self._waiting[0].value.size_bytes
             if self._running_count and self._running_bytes + size_bytes > _AT_ONCE_BYTES:

@@ -10,6 +10,7 @@ from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSetti
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
+from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, member
 
 SETTINGS = DispatchSettings(reoffer_s=1.0, fanout=2, max_offers=8, spread_s=0.002, resync_s=2.0)
@@ -359,3 +360,40 @@ def test_node_that_revokes_unused_credit_gets_offer_again_immediately() -> None:
     assert made.offers(0.11) == [(ANN, {"task": 1})]
     made.demand(ANN, 0, 0, 0.12)
     assert made.offers(0.12) == []
+
+
+# --- large inputs on other hosts ---
+
+MB = 1_000_000
+
+
+def on_two_hosts(bobs_build: int = BUILD) -> Dispatcher:
+    return dispatcher(member(ANN, host="a", slots=1, build=BUILD), member(BOB, host="b", slots=1, build=bobs_build))
+
+
+def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes() -> None:
+    made = on_two_hosts()
+    made.push(jobs(1), "task", 0, ANN, 25 * MB)
+    made.demand(BOB, 1, 0, 0.0)
+    assert made.assign(0.0) == made.assign(0.19) == []
+    assert made.assign(0.2) == [Allotment(BOB, jobs(1), 0)]
+
+
+def test_on_one_host_no_slot_waits_for_a_home() -> None:
+    made = dispatcher()
+    made.push(jobs(1), "task", 0, ANN, 25 * MB)
+    made.demand(BOB, 1, 0, 0.0)
+    assert made.assign(0.0) == [Allotment(BOB, jobs(1), 0)]
+    assert made.upcoming() == []
+
+
+@pytest.mark.parametrize("build", [BUILD, 8])
+def test_the_next_job_of_each_node_is_announced_once_unless_the_node_is_too_old(build: int) -> None:
+    made = on_two_hosts(build)
+    made.push(jobs(2), "task", 0, ANN, 8 * MB)
+    made.push(jobs(2, first=2), "task", 0, BOB, 8 * MB)
+    assert made.upcoming() == [(ANN, Waiting(RUN, 0)), (BOB, Waiting(RUN, 2))][: 1 + (build == BUILD)]
+    made.demand(ANN, 1, 0, 0.0)
+    made.assign(0.0)
+    assert made.upcoming() == [(ANN, Waiting(RUN, 1))]
+    assert made.upcoming() == []

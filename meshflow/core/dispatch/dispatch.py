@@ -22,6 +22,7 @@ from collections.abc import Container, Sequence
 
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
+from meshflow.core.dispatch.run_queue import Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.resources import DURATION, total_of
@@ -37,6 +38,9 @@ _MIN_CANDIDATES = 16
 
 STREAMING_BUILD = 4
 """Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
+
+AHEAD_BUILD = 9
+"""Nodes with a lower `version.BUILD` fetch no inputs before they get the job."""
 
 _STREAMING = " (on nodes of version 0.2.0 or later)"
 
@@ -144,7 +148,15 @@ class Dispatcher:
         """The members with a lifetime, from the one that ends first."""
         self.expects_guests = False
         """Whether there are guests, or pools that start some."""
+        self.has_hosts = False
+        """Whether the members are on several hosts, so that it takes time to move a value."""
+        self.slot_count = 0
+        """The slots of all members."""
         self._me = me
+        self._waits_until = math.inf
+        """When a node gets a job that it has left to its home so far."""
+        self._moved: dict[tuple[JobQueue, RunId], None] = {}
+        """The queues and runs whose jobs have come or gone since the last `upcoming`."""
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
         self._slots: dict[NodeId, int] = {}
@@ -178,7 +190,8 @@ class Dispatcher:
 
     def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
         lines = [self._lines[name].jobs for name in queues if name in self._lines]
-        return max(((jobs.priority // self._ranks, jobs.has_first(run)) for jobs in lines if len(jobs)), default=None)
+        orders = [Order(jobs.priority // self._ranks, *jobs.urgency(run)) for jobs in lines if len(jobs)]
+        return max(orders, key=lambda order: (*order[:2], order.rank or 0.0), default=None)
 
     def build_of(self, member: NodeId) -> int | None:
         """The `version.BUILD` of a member; None: it is gone."""
@@ -197,6 +210,8 @@ class Dispatcher:
         has_streaming = self.is_mixed or any(name.endswith(_STREAMING) for name in self._lines)
         self._queues = {member.id: _queues_of(member, has_streaming=has_streaming) for member in members}
         self._slots = {member.id: member.slots for member in members}
+        self.slot_count = sum(self._slots.values())
+        self.has_hosts = len({member.host for member in members if member.slots}) > 1
         self._builds = {member.id: member.build for member in members}
         self._serving = {}
         for member, queues in self._queues.items():
@@ -214,6 +229,10 @@ class Dispatcher:
         """Whether a node takes jobs of this queue."""
         return queue in self._serving
 
+    def serving(self, queue: str) -> Sequence[NodeId]:
+        """The nodes that take jobs of this queue."""
+        return self._serving.get(queue, ())
+
     def slots(self, member: NodeId) -> int:
         """The number of tasks that a node runs at the same time."""
         return self._slots.get(member, 1)
@@ -222,9 +241,13 @@ class Dispatcher:
         """The build of a node, see `version.BUILD`."""
         return self._builds.get(member, 0)
 
-    def push(self, jobs: Sequence[Waiting], queue: str, priority: int, home: NodeId = NO_NODE) -> None:
-        """Add jobs that wait for slots. They run best at their `home`, which has their large inputs."""
-        self._line_for(queue, len(jobs)).jobs.push(jobs, priority, home)
+    def push(
+        self, jobs: Sequence[Waiting], queue: str, priority: int, home: NodeId = NO_NODE, home_bytes: int = 0
+    ) -> None:
+        """Add jobs that wait for slots. They run best at their `home`, which has `home_bytes` of the large inputs of
+        each. Without a home, these bytes are on no node."""
+        for job in jobs:
+            self.push_tasks(job.run, (job.task,), queue, priority, home, home_bytes=home_bytes)
 
     def push_tasks(
         self,
@@ -235,13 +258,32 @@ class Dispatcher:
         home: NodeId = NO_NODE,
         needs: str = "",
         *,
+        home_bytes: int = 0,
         is_first: bool = False,
+        ranks: Ranks | None = None,
     ) -> None:
         """The same for any number of tasks of one run. `is_first`: they go before its other tasks of this priority."""
+        home = home if queue in self._queues.get(home, ()) else NO_NODE
         if needs:
-            self.with_needs.push(run, tasks, queue, priority, home, needs, is_first=is_first)
-            return
-        self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
+            jobs = self.with_needs.line_for(run, tasks, queue, priority, needs)
+        else:
+            jobs = self._line_for(queue, len(tasks)).jobs
+        jobs.push_tasks(run, tasks, priority, home, home_bytes * self.has_hosts, is_first=is_first, ranks=ranks)
+        if self.has_hosts:
+            self._moved[jobs, run] = None
+
+    def rerank(self, run: RunId, ranks: Ranks) -> None:
+        """The ranks of the tasks of a run have changed."""
+        for line in self._lines.values():
+            line.jobs.rerank(run, ranks)
+        self.with_needs.rerank(run, ranks)
+
+    def upcoming(self) -> list[tuple[NodeId, Waiting]]:
+        """The waiting jobs with large inputs that nodes will probably get next, so that they can fetch these while
+        their slots work. Each is returned once. Must be called after `assign`."""
+        moved, self._moved = self._moved, {}
+        found = [each for jobs, run in moved for each in jobs.upcoming(run, self.slots)]
+        return [(node, job) for node, job in found if self.build(node) >= AHEAD_BUILD]
 
     def _line_for(self, queue: str, new_count: int) -> _QueueState:
         line = self._lines.get(queue)
@@ -333,6 +375,7 @@ class Dispatcher:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
         work is spread. Queues take turns too."""
         jobs: dict[NodeId, list[Waiting]] = {}
+        self._waits_until = math.inf
         for name, line in list(self._lines.items()):
             takers = [peer for peer in self._with_credit if name in self._queues[peer]]
             if not takers:
@@ -361,7 +404,10 @@ class Dispatcher:
         while takers and len(queue):
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            popped = queue.pop_for((takers * rounds)[: len(queue)], load, now)
+            turns = (takers * rounds)[: len(queue)]
+            popped = queue.pop_for(turns, load, now, is_patient=True)
+            if self.has_hosts:
+                self._moved.update({(queue, job.run): None for job in popped[:1] + popped[-1:]})
             for place, taker in enumerate(takers[: len(popped)]):
                 given = popped[place :: len(takers)]
                 jobs.setdefault(taker, []).extend(given)
@@ -369,7 +415,10 @@ class Dispatcher:
                 state.sent += len(given)
                 state.sent_at = now
                 self._note_credit(taker, state)
-            takers = [taker for taker in takers if taker in self._with_credit]
+            waits = turns[len(popped)] if len(popped) < len(turns) and len(queue) else None
+            if waits:
+                self._waits_until = min(self._waits_until, queue.waits_until)
+            takers = [taker for taker in takers if taker in self._with_credit and taker != waits]
 
     def _backlog_for(self, peer: NodeId, now: float) -> int:
         """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no
@@ -441,8 +490,9 @@ class Dispatcher:
         return peer not in self._with_credit
 
     def deadline(self) -> float:
-        """The time at which `offers` is next due."""
+        """The time at which `assign` and `offers` are next due."""
         if self._emptied:
             return -math.inf
         due = min((line.due_at(self.settings.spread_s) for line in self._lines.values()), default=math.inf)
+        due = min(due, self._waits_until)
         return min(due, self.with_needs.deadline()) if self.with_needs.is_active else due

@@ -12,17 +12,31 @@ Invariants:
 2. When a line has got no booking for `HOLD_S`, one node is asked to hold, and one more whenever the wait doubles.
 3. The work for a job does not grow with the number of jobs, or of the lines of a kind.
 4. A node gets no job while plain ones wait that it could run, and that go first.
+5. The lines of a run go by the ranks of their next jobs. A line does not hold against those that rightly pass it.
 """
 
 import math
+from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting
+from meshflow.core.dispatch.run_queue import Ranks
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Want
-from meshflow.protocol.resources import DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, lacking, total_of
+from meshflow.protocol.resources import (
+    CPUS,
+    DURATION,
+    MAX_AMOUNT,
+    MEMORY,
+    Amounts,
+    amounts_of,
+    cpus_of,
+    lacking,
+    total_of,
+)
 from meshflow.protocol.structs import Struct, field, replace
 
 HOLD_S = 5.0
@@ -36,8 +50,14 @@ _MIN_TOLD, _MAX_TOLD = 16, 256
 """The number of nodes that are told of a kind in one round."""
 
 
-Order = tuple[int, bool]
-"""The priority of jobs, and whether they were put first in their run, because they free memory."""
+class Order(NamedTuple):
+    """The place of the next job of a line."""
+
+    priority: int
+    is_first: bool
+    """Whether it was put first in its run, because it frees memory."""
+    rank: float | None
+    """None: it cannot be compared."""
 
 
 class _Line(Struct, frozen=False, eq=False):
@@ -80,6 +100,8 @@ class NeedsQueue:
         """The nodes that must be told now."""
         self._deferred: dict[NodeId, list[_Line]] = {}
         """The lines of which each node was told that plain jobs go first."""
+        self._ranked: dict[NodeId, dict[_Line, int]] = {}
+        """The lines of which each node was told last, with their `Want.place`."""
         self._round_at = self._last_round_at = -math.inf
         self._pause_s = _FIRST_PAUSE_S
         self.is_active = False
@@ -125,7 +147,7 @@ class NeedsQueue:
         if self.is_active:
             self._last_sent = {node: sent for node, sent in self._last_sent.items() if node in self._nodes}
             self._deferred = {node: lines for node, lines in self._deferred.items() if node in self._nodes}
-            self._kinds = {}
+            self._kinds, self._ranked = {}, {}
             for line in sorted(self._all_lines(), key=lambda line: line.since):
                 self._match(line)
             self._hurry()
@@ -160,17 +182,21 @@ class NeedsQueue:
 
     # --- jobs ---
 
-    def push(
-        self, run: RunId, tasks: Sequence[int], queue: str, priority: int, home: NodeId, needs: str, *, is_first: bool
-    ) -> None:
-        """Add tasks of a run, as `JobQueue.push_tasks` does."""
+    def line_for(self, run: RunId, tasks: Sequence[int], queue: str, priority: int, needs: str) -> JobQueue:
+        """The jobs to which the caller must add these tasks of a run."""
         lines = self._lines.setdefault(needs, {})
         if (line := lines.get((queue, priority))) is None:
             line = lines[queue, priority] = _Line(queue, priority, needs)
             self._match(line)
-        line.jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
         self._places.setdefault(run, {}).update(dict.fromkeys(tasks, line))
         self._hurry()
+        return line.jobs
+
+    def rerank(self, run: RunId, ranks: Ranks) -> None:
+        """The ranks of the tasks of a run have changed."""
+        for line in dict.fromkeys(self._places.get(run, {}).values()):
+            line.jobs.rerank(run, ranks)
+            self._hurry()
 
     def remove(self, job: Waiting) -> None:
         """The job no longer waits."""
@@ -237,8 +263,11 @@ class NeedsQueue:
             if self._precedence(line, node) < 0:
                 return None
             (job,) = line.jobs.pop_for((node,), load, now)
-            line.since = now
-            self._release_holders(line)
+            places = self._ranked.get(node, {})
+            behind = [each for each, place in places.items() if place > places.get(line, place) and len(each.jobs)]
+            for each in (line, *(each for each in behind if each.jobs.next_run == job.run)):  # invariant 5
+                each.since = now
+                self._release_holders(each)
             self._kinds[line.kind].move_to_end(line)
             self._close_if_empty(line)
             if self._places.get(job.run, {}).get(job.task) is line:  # A removed job may have stayed in a block.
@@ -248,9 +277,20 @@ class NeedsQueue:
 
     def _precedence(self, line: _Line, node: NodeId) -> int:
         """As in `Want`."""
-        own = line.priority, line.jobs.has_first(run := line.jobs.next_run)
-        plain = self._plain_order(self._nodes[node].queues, run)
-        return int(own > (0, False)) if plain is None else (own > plain) - (own < plain)
+        own, plain = self._order(line, node), self._plain_order(self._nodes[node].queues, line.jobs.next_run)
+        if plain is None:
+            return int(own[:2] > (0, False))
+        size = 2 if own.rank is None or plain.rank is None or own.is_first else 3
+        return (own[:size] > plain[:size]) - (own[:size] < plain[:size])
+
+    def _order(self, line: _Line, node: NodeId) -> Order:
+        """Ranks say who should get a slot. Jobs that something else limits on that node would leave it unused while
+        they wait for their rank, so they take turns."""
+        is_first, rank = line.jobs.urgency(line.jobs.next_run)
+        total, cpus = total_of(self._nodes[node]), cpus_of(line.needs)
+        needs = [(name, count) for name, count in amounts_of(line.needs).items() if name != DURATION]
+        is_limited = any(count * total.get(CPUS, 1) > cpus * total.get(name, 0) for name, count in needs)
+        return Order(line.priority, is_first, None if is_limited else rank)
 
     def wants(self, now: float) -> list[tuple[NodeId, tuple[Want, ...]]]:
         """The nodes that must be told now what waits for them. Must be called after `assign`."""
@@ -273,6 +313,7 @@ class NeedsQueue:
                 self._last_sent[node] = content, now
             if not wants:
                 self._last_sent.pop(node, None)
+                self._ranked.pop(node, None)
         self.is_active = bool(self._lines)
         return messages
 
@@ -296,15 +337,31 @@ class NeedsQueue:
     def _wants_of(self, member: Member, lines: Sequence[_Line], now: float) -> tuple[Want, ...]:
         self._deferred.pop(member.id, None)
         wants: dict[str, Want] = {}
-        for line in sorted(lines, key=lambda line: (-line.priority, line.since)):
-            if member.id in line.nodes and line.needs not in wants:
+        places = self._ranked[member.id] = self._places_of(
+            [line for line in lines if member.id in line.nodes], member.id
+        )
+        for line in sorted(places, key=lambda line: (-line.priority, line.since)):
+            if line.needs not in wants:
                 count, waited_s = min(len(line.jobs), member.slots), max(0.0, now - line.since)
                 if (precedence := self._precedence(line, member.id)) < 0:
                     self._deferred.setdefault(member.id, []).append(line)
                 wants[line.needs] = Want(
-                    line.needs, count, line.priority, precedence, waited_s, member.id in line.holders
+                    line.needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line]
                 )
         return tuple(wants.values())
+
+    def _places_of(self, lines: Sequence[_Line], node: NodeId) -> dict[_Line, int]:
+        """For each line, the number of those whose next jobs are of the same run, and have a higher rank."""
+        keys = {
+            line: ((line.jobs.next_run, *order[:2]), order.rank)
+            for line in lines
+            for order in [self._order(line, node)]
+        }
+        ranks: dict[object, list[float]] = {}
+        for rivals, rank in keys.values():
+            if rank is not None:
+                insort(ranks.setdefault(rivals, []), -rank)
+        return {line: 0 if rank is None else bisect_left(ranks[rivals], -rank) for line, (rivals, rank) in keys.items()}
 
     def deadline(self) -> float:
         """The time at which `assign` and `wants` are next due."""

@@ -61,6 +61,10 @@ class TaskGraph:
         """Whether the task is not a root."""
         return bool(self._parents[task]) or task in self._mapped
 
+    def parents(self, task: int) -> list[int]:
+        """The tasks for which this one waits, in the order of the edges."""
+        return [parent for parent, _ in self._parents[task]]
+
     def only_child(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
         children = () if task in self._mapped else self._children[task]

@@ -5,7 +5,8 @@ Owners say what their jobs want. The node *books* the amounts for one job, and t
 Invariants:
 1. The bookings and the jobs together never need more than the node has. A job without a booking is accepted only if
    it could be booked now. A task that waits for others lends its cpus, and keeps everything else.
-2. Wants are served by priority, and then in turns. Jobs with needs and plain jobs share the slots.
+2. Wants are served by priority, then by their places in their runs, and then in turns.
+   Jobs with needs and plain jobs share the slots.
 3. The first want that asks for it *holds*: what one such job needs is kept for it as it becomes free. Memory is only
    kept once the devices and named resources are there, and cpus once the memory is, so other jobs run meanwhile.
    A want does not hold if it needs what a waiting task keeps, whose children could then never start.
@@ -194,8 +195,8 @@ class Bookings:
         return min([*booked, *(want.lapses_at for want in self._wants.values())], default=math.inf)
 
 
-def _order(each: _Want) -> tuple[int, bool, int, float]:
-    return -each.want.priority, not each.want.holds, -each.want.precedence, each.since
+def _order(each: _Want) -> tuple[int, bool, int, int, float]:
+    return -each.want.priority, not each.want.holds, -each.want.precedence, each.want.place, each.since
 
 
 def _minus(amounts: dict[str, int], *taken: dict[str, int]) -> dict[str, int]:

@@ -33,7 +33,7 @@ from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId, RunId, calls_of, is_calls
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import Effect, Kill, NotifyStopping, Recall, Resize, Send, Start
+from meshflow.protocol.effects import Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Booked,
@@ -90,6 +90,7 @@ class Worker:
         self.bookings = Bookings(settings.slots, settings.capacity)
         self._plain_until = -math.inf
         self._held = HeldJobs()
+        self._fetches: list[Effect] = []
         self._leases: dict[Attempt, NodeId] = {}
         """The leases whose clients were not told that others wait."""
         self._is_overfull = False
@@ -173,6 +174,10 @@ class Worker:
                 held = self._held.add(part, codes, sender, now)
                 if len(self._held) > self._slots and not self._credit.may_wait(sender, part.width):
                     self._return_job(held)  # at once: a slot of another node may be free
+
+    def needed(self, run: RunId, values: tuple[Value, ...]) -> None:
+        """A job that may come next needs these values. Those of the jobs that are here are fetched first."""
+        self._fetches += [] if self.is_draining else [FetchBlobs(run, values)]
 
     def _accept(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> None:
         granted = self.bookings.accept(owner, job.attempt, job.needs, self._slots - len(self._held), now)
@@ -327,7 +332,8 @@ class Worker:
             effects += self._shed_jobs()
         if self.bookings.is_active:
             effects += self._book(now)
-        effects += [*self._fill(now), *self._return_surplus(now)]
+        effects += [*self._fill(now), *self._return_surplus(now), *self._fetches]
+        self._fetches.clear()
         if not self.is_draining:
             self._credit.grant(self._slots - len(self._held), self._prefetch(now), now)
         if self._leases:

@@ -9,13 +9,14 @@ from functools import partial
 from typing import assert_never
 
 from meshflow.core.node import Node
-from meshflow.ids import NodeId
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
     DropBlobs,
     Effect,
     Emit,
+    FetchBlobs,
     Forget,
     Kill,
     NotifyStopping,
@@ -119,6 +120,10 @@ class Shell:
     def _on_answers(self, ask: Ask, answers: Sequence[object]) -> None:
         self.input(lambda core: core.answered(ask.token, answers, self._world.clock.now))
 
+    def _on_fetched(self, run: RunId, blobs: object) -> None:
+        self.core.inventory.note_fetched(run, self._world.clock.now)
+        self._flush()
+
     def _on_saved(self, number: int) -> None:
         self.input(lambda core: core.inventory.note_saved(number))
 
@@ -162,6 +167,8 @@ class Shell:
                     self._world.emit(self.id, event)
                 case SaveBlobs(keys=keys, number=number):
                     self._shelf.save(keys, partial(self._on_saved, number))
+                case FetchBlobs(run=run, values=values):
+                    self._shelf.fetch(values, partial(self._on_fetched, run))
                 case DropBlobs(run=run, keys=keys):
                     self._shelf.drop(run, keys)
                 case NotifyStopping() | Forget():
