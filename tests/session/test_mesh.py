@@ -11,8 +11,9 @@ from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, StoreAsk, Watch, Watched
 from meshflow.protocol.member import Status
-from meshflow.protocol.requests import ListRuns, LoadRun, RegisterNode
+from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, RegisterNode
 from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.runs.data import save_data
 from meshflow.store.base import ELECTION_S, NO_PRIMARY
 from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
@@ -217,3 +218,15 @@ def test_request_after_close_reconnects(mesh: FakeMesh) -> None:
     connected.connect()
     connected.close()
     assert connected.perform([LoadRun(RunId("0" * 24))]) == [None]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_large_data_goes_straight_to_the_node_with_the_store_if_it_answers(mesh: FakeMesh, is_silent: bool) -> None:
+    mesh.alice.member = replace(mesh.alice.member, has_store=False)
+    connected = mesh.connect()
+    connected.connect()
+    mesh.bob.is_silent = is_silent
+    save_data(connected, RUN, {"data/key": b"content"})
+    assert any(isinstance(message, StoreAsk) for message in mesh.alice.heard) == is_silent
+    assert connected.perform([GetBlob(RUN, "data/key")]) == [b"content"]
+    assert sum(not link.is_closed for link in mesh.links) == 1

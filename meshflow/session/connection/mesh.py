@@ -9,6 +9,7 @@ Invariants:
    ones from the store.
 """
 
+import socket
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -204,6 +205,13 @@ class Mesh:
         mesh._owns_tunnel = False
         mesh._members |= self._members
         mesh._names |= self._names
+        return mesh
+
+    def clone_at_store(self) -> "Mesh":
+        """A clone that begins at a node with the store, because each other node would have to pass the requests on."""
+        mesh, host = self.clone(), socket.gethostname()
+        if holders := [each for each in self.living() if each.has_store]:
+            mesh._use(min(holders, key=lambda each: (each.status is not Status.ALIVE, each.host != host)).destination)
         return mesh
 
     def dial(self, address: Destination) -> Link:

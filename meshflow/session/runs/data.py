@@ -1,7 +1,7 @@
 """Stores and fetches the large data of a run's tasks and arguments (`pickling/run_data.py`)."""
 
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from meshflow.errors import DataStoreValueError, PickleFailed, UsageError
@@ -50,7 +50,11 @@ def save_data(mesh: Mesh, run: RunId, data: Mapping[str, "Large"], earlier: RunI
         UsageError: the store refuses it.
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
-    if data and (refused := perform_steps(mesh, _save_all(run, data, earlier))):
+    if not data:
+        return
+    with closing(mesh.clone_at_store()) as direct:
+        refused = perform_steps(direct, _save_all(run, data, earlier))
+    if refused:
         raise UsageError(f"the data in the tasks and arguments of the workflow cannot be stored: {refused.reason}")
 
 
