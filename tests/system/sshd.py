@@ -135,9 +135,10 @@ class Host:
         return {pid: line for pid, line in found.items() if "[listener]" not in line and "SIGCHLD" not in line}
 
     def files(self) -> list[str]:
-        """The names of the files that MeshFlow has there."""
+        """The names of the files that MeshFlow has there. Those of the store's large values have their folder."""
         found = [*self.home.glob(".local/state/meshflow/**/*"), *self.folder.glob("tmp/**/*")]
-        return sorted(path.name for path in found if not path.is_dir())
+        files = [path for path in found if not path.is_dir()]
+        return sorted("/".join(path.parts[-2 if path.parent.name == "store.sqlite.values" else -1 :]) for path in files)
 
     @property
     def login_count(self) -> int:
