@@ -48,6 +48,7 @@ from meshflow.protocol.messages import (
     Completed,
     Demand,
     Finished,
+    Forfeited,
     Gossip,
     Holding,
     Message,
@@ -283,6 +284,9 @@ class Node:
                 return self._runs.signal(sender, message, now)
             case BlobsDone() | BlobsWanted():
                 return self.inventory.handle(sender, message)
+            case Forfeited(count=count, backlog=backlog):
+                self._worker.forfeited(sender, count, backlog)
+                return []
             case BlobsNeeded(run=run, values=values):
                 self._worker.needed(run, values)
                 return []

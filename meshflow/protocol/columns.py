@@ -23,7 +23,7 @@ from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
 
-_REPEATED = ("queue", "payload", "fingerprint", "kind")
+_REPEATED = ("queue", "payload", "fingerprint")
 """Fields in which thousands of values contain the same text. The text is sent only once."""
 
 

@@ -73,8 +73,6 @@ class TaskSpec(NamedTuple):
     """For a mapped task: whether the run, and its successors, go on without the instances that have failed."""
     always: bool = False
     """Whether it runs however its parents have ended, also if the run is stopping."""
-    kind: str = ""
-    """Tasks of one kind are expected to take a similar time."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

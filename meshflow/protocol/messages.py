@@ -169,6 +169,14 @@ class Work(Struct, tag=9):
         read_jobs(self)
 
 
+class Forfeited(Struct, tag=51):
+    """Owner to node: my next jobs end with a long one for your last slot, so I give up the rest of my credit."""
+
+    count: int
+    backlog: int
+    """As in `Work`."""
+
+
 class Finished(Struct, tag=40):
     """Report: an attempt has ended."""
 
@@ -340,6 +348,7 @@ Message = (
     | Wanted
     | Booked
     | Work
+    | Forfeited
     | Reports
     | ReportsAck
     | Holding

@@ -21,26 +21,26 @@ def test_task_prefers_node_with_most_bytes_of_its_files() -> None:
     run.begin()
     run.hand_out(0, to=ANN)
     run.hand_out(1, to=BOB)
-    assert run.owner.blobs.home(2) == NO_NODE
+    assert run.owner.blobs.home(2, 3)[0] == NO_NODE
     run.report(finished(attempt(1), files={"small": 1}), by=BOB)
-    assert run.owner.blobs.home(2) == BOB
+    assert run.owner.blobs.home(2, 3)[0] == BOB
     run.report(finished(attempt(0), files={"big": 100}), by=ANN)
-    assert run.owner.blobs.home(2) == ANN
+    assert run.owner.blobs.home(2, 3)[0] == ANN
 
 
 def test_small_run_prefers_one_node_except_for_task_already_attempted() -> None:
     run = DrivenDag(dag("first next", "first>next", task("next", retries=1)))
     run.begin()
-    assert run.owner.blobs.home(0) == NO_NODE
+    assert run.owner.blobs.home(0, 3)[0] == NO_NODE
     run.hand_out(0, to=BOB)
-    assert run.owner.blobs.home(1) == BOB
+    assert run.owner.blobs.home(1, 3)[0] == BOB
     run.report(finished(attempt(0)), by=BOB)
     run.hand_out(1, to=BOB)
-    assert run.owner.blobs.home(1) == NO_NODE
+    assert run.owner.blobs.home(1, 3)[0] == NO_NODE
 
 
 def test_large_run_has_no_preferred_node() -> None:
     run = DrivenDag(dag(" ".join(f"task{number}" for number in range(100))))
     run.begin()
     run.hand_out(0, to=BOB)
-    assert run.owner.blobs.home(1) == NO_NODE
+    assert run.owner.blobs.home(1, 3)[0] == NO_NODE

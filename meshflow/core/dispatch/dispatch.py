@@ -12,13 +12,15 @@ Invariants:
    one.
 3. A lost offer is repeated after `reoffer_s`.
 4. The work for a job does not grow with the number of nodes.
+5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
+   earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
 """
 
 import math
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
@@ -40,7 +42,10 @@ STREAMING_BUILD = 4
 """Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
 
 AHEAD_BUILD = 9
-"""Nodes with a lower `version.BUILD` fetch no inputs before they get the job."""
+"""Nodes with a lower `version.BUILD` fetch no inputs before they get the job, and know no forfeited credit."""
+
+Fills = Callable[[int, NodeId, int], bool]
+"""Whether a task is long, and takes the last slot of a node that gets so many jobs now."""
 
 _STREAMING = " (on nodes of version 0.2.0 or later)"
 
@@ -132,6 +137,18 @@ class Allotment(Struct):
     backlog: int
     needs: str = ""
     """What the node has booked for each job; empty: it has granted credit."""
+    forfeited: int | None = None
+    """The credit that is given up (invariant 5); None: the node is not filled by a long job."""
+
+
+class _Round(Struct):
+    """One call of `assign`."""
+
+    now: float
+    load: Load
+    fills: Callable[[RunId], Fills | None]
+    jobs: dict[NodeId, list[Waiting]] = field(default_factory=dict)
+    forfeited: dict[NodeId, int] = field(default_factory=dict)
 
 
 class Dispatcher:
@@ -150,8 +167,6 @@ class Dispatcher:
         """Whether there are guests, or pools that start some."""
         self.has_hosts = False
         """Whether the members are on several hosts, so that it takes time to move a value."""
-        self.slot_count = 0
-        """The slots of all members."""
         self._me = me
         self._waits_until = math.inf
         """When a node gets a job that it has left to its home so far."""
@@ -210,7 +225,6 @@ class Dispatcher:
         has_streaming = self.is_mixed or any(name.endswith(_STREAMING) for name in self._lines)
         self._queues = {member.id: _queues_of(member, has_streaming=has_streaming) for member in members}
         self._slots = {member.id: member.slots for member in members}
-        self.slot_count = sum(self._slots.values())
         self.has_hosts = len({member.host for member in members if member.slots}) > 1
         self._builds = {member.id: member.build for member in members}
         self._serving = {}
@@ -371,10 +385,12 @@ class Dispatcher:
         known.update(dict.fromkeys(missing))
         return missing
 
-    def assign(self, now: float, load: Load = no_load) -> list[Allotment]:
+    def assign(
+        self, now: float, load: Load = no_load, fills: Callable[[RunId], Fills | None] = lambda _: None
+    ) -> list[Allotment]:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
         work is spread. Queues take turns too."""
-        jobs: dict[NodeId, list[Waiting]] = {}
+        made = _Round(now, load, fills)
         self._waits_until = math.inf
         for name, line in list(self._lines.items()):
             takers = [peer for peer in self._with_credit if name in self._queues[peer]]
@@ -385,10 +401,13 @@ class Dispatcher:
             if homes := line.jobs.homes(load) if len(takers) > 1 else ():
                 takers.sort(key=lambda peer: peer not in homes)
             for group in self._in_order(takers, homes) if self.guests else (takers,):
-                self._distribute(line.jobs, group, jobs, load, now)
+                self._distribute(line.jobs, group, made)
             if not len(line.jobs):
                 self._close(name)
-        allotments = [Allotment(to, tuple(given), self._backlog_for(to, now)) for to, given in jobs.items()]
+        allotments = [
+            Allotment(to, tuple(given), self._backlog_for(to, now), "", made.forfeited.get(to))
+            for to, given in made.jobs.items()
+        ]
         if self.with_needs.is_active:
             allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now, load)]
         return allotments
@@ -398,27 +417,30 @@ class Dispatcher:
         later = {peer: None for peer in takers if peer in self.guests and peer not in homes}
         return [[peer for peer in takers if peer not in later], *([peer] for peer in self.guests if peer in later)]
 
-    def _distribute(
-        self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], load: Load, now: float
-    ) -> None:
+    def _distribute(self, queue: JobQueue, takers: list[NodeId], made: _Round) -> None:
         while takers and len(queue):
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            turns = (takers * rounds)[: len(queue)]
-            popped = queue.pop_for(turns, load, now, is_patient=True)
+            turns = (takers if made.fills(queue.next_run) else takers * rounds)[: len(queue)]
+            popped = queue.pop_for(turns, made.load, made.now, is_patient=True)
             if self.has_hosts:
                 self._moved.update({(queue, job.run): None for job in popped[:1] + popped[-1:]})
             for place, taker in enumerate(takers[: len(popped)]):
-                given = popped[place :: len(takers)]
-                jobs.setdefault(taker, []).extend(given)
-                state = self._peers[taker]
-                state.sent += len(given)
-                state.sent_at = now
-                self._note_credit(taker, state)
+                self._give(taker, popped[place :: len(takers)], made)
             waits = turns[len(popped)] if len(popped) < len(turns) and len(queue) else None
             if waits:
                 self._waits_until = min(self._waits_until, queue.waits_until)
             takers = [taker for taker in takers if taker in self._with_credit and taker != waits]
+
+    def _give(self, taker: NodeId, given: Sequence[Waiting], made: _Round) -> None:
+        jobs, state = made.jobs.setdefault(taker, []), self._peers[taker]
+        jobs += given
+        state.sent += len(given)
+        state.sent_at = made.now
+        fills = made.fills(given[-1].run)
+        if fills and fills(given[-1].task, taker, len(jobs)) and self.build(taker) >= AHEAD_BUILD:
+            made.forfeited[taker], state.sent = state.credit, state.granted
+        self._note_credit(taker, state)
 
     def _backlog_for(self, peer: NodeId, now: float) -> int:
         """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no

@@ -127,14 +127,14 @@ class RunQueue:
     # --- adding and removing ---
 
     def add(self, tasks: Sequence[int], home: NodeId, home_bytes: int, *, is_first: bool) -> None:
-        """Add tasks. Those that are put first may wait already, and keep their homes unless they are given one."""
+        """Add tasks. Those that are put first may wait already, and keep their homes unless they get inputs."""
         if home_bytes > 0:
             self._planned_cost_s = max(_LEAST_COST_S, home_bytes / _BYTES_PER_S)
         if is_first:
             stamp = -self._arrive(1)[0]
             places: dict[tuple[NodeId, int], list[int]] = {}
             for task in tasks:
-                keeps = not home and task in self._homes
+                keeps = (not home or home_bytes == PLANNED) and task in self._homes
                 place = (self._homes[task], self.front[task][4]) if keeps else (home, home_bytes)
                 places.setdefault(place, []).append(task)
                 self.remove(task)
@@ -253,7 +253,8 @@ class RunQueue:
         heads = [self._at[home][0] for home in (taker, NO_NODE) if home in self._at]
         if not heads:
             return None
-        near = min(heads, key=lambda head: (not head[0], head[1] - self._cost_s(head) * (head[3] in self._homes)))
+        near = next((head for head in heads if head[0]), None)  # Its own ones have inputs that can then be deleted.
+        near = near or min(heads, key=lambda head: head[1] - self._cost_s(head) * (head[3] in self._homes))
         if not self._with_home or self._homes.get(near[3]) == taker == self._homes[self._with_home[0][3]]:
             return near
         best = self._with_home[0]

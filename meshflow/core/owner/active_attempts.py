@@ -53,6 +53,10 @@ class ActiveAttempts:
         """The current attempts, one for each task."""
         return tuple(sent.attempt(task) for task, sent in self._current.items())
 
+    def count_at(self, node: NodeId) -> int:
+        """The number of current attempts on a node."""
+        return len(self._by_node.get(node, ()))
+
     def has(self, node: NodeId) -> bool:
         """Whether the node has any current attempts."""
         return node in self._by_node

@@ -12,10 +12,11 @@ Invariants:
    definition.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from meshflow.core.owner.claims import Load
 from meshflow.core.owner.definitions import Definitions, definition_of
+from meshflow.core.owner.ranking import earlier_of, earlier_requests
 from meshflow.core.run.provenance import instant
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.errors import PeerError
@@ -32,12 +33,22 @@ class Admission(Struct):
     """The requests that create a run, and its dag runs."""
 
     requests: tuple[Request, ...]
-    """The first request creates the run, and the second one claims it. The others claim its dag runs, in the order of
-    `dags`."""
+    """The first request creates the run, and the second one claims it. The next ones claim its dag runs, in the order
+    of `dags`, and the others read their earlier durations."""
     workflow: Load
     dags: tuple[Load, ...]
     then: tuple[Request, ...]
     """What may be written in the same commit if all of them succeed: the records of the dag runs, and the start."""
+    reads: tuple[int, ...]
+    """The number of requests for the earlier durations of each dag run."""
+
+    def claimed_dags(self, answers: Sequence[object]) -> list[Load]:
+        """The dag runs that this node has got, by the answers to the requests."""
+        start = 2 + len(self.dags)
+        for load, count in zip(self.dags, self.reads, strict=True):
+            load.earlier = earlier_of(answers[start : start + count])
+            start += count
+        return [load for load, is_mine in zip(self.dags, answers[2:], strict=False) if is_mine is True]
 
 
 def admit(
@@ -65,10 +76,12 @@ def admit(
         return None
     record = owned(record, me, wall_at)
     batch = _claim(record.run, me, wall_at, *started)
+    reads = [earlier_requests(record.workflow, load.definition, wall_at) for load in dags]
     requests: tuple[Request, ...] = (
         replace(create, record=record),
         Append(batch),
         *(Append(load.batches[0]) for load in dags),
+        *(request for each in reads for request in each),
     )
     for load in dags:
         load.record = owned(dag_record(record, fold, dag_run_name(load.run), wall_at), me, wall_at)
@@ -76,7 +89,8 @@ def admit(
         *(CreateRun(load.record, {}) for load in dags if load.record),
         note_start(record.run, wall_at),
     )
-    return Admission(requests, Load(record.run, record, batches=[batch], definition=spec), tuple(dags), then)
+    workflow = Load(record.run, record, batches=[batch], definition=spec)
+    return Admission(requests, workflow, tuple(dags), then, tuple(map(len, reads)))
 
 
 def dag_record(workflow: RunRecord, fold: WorkflowRun, name: str, wall_at: float) -> RunRecord:

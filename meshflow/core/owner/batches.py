@@ -8,9 +8,10 @@ from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.large_inputs import inputs_bytes
 from meshflow.core.run.packs import size_for
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.blob_messages import BlobsNeeded
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import DagJob
-from meshflow.protocol.messages import Offer, Wanted, Work
+from meshflow.protocol.messages import Forfeited, Offer, Wanted, Work
 
 _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 """A message that is larger than this carries one job."""
@@ -19,7 +20,11 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
-    for allotment in dispatcher.assign(now, lambda run: len(dags[run].active) if run in dags else 0):
+    for allotment in dispatcher.assign(
+        now,
+        lambda run: len(dags[run].active) if run in dags else 0,
+        lambda run: dags[run].fills if run in dags else None,
+    ):
         jobs: list[DagJob] = []
         pack_size = 1 if allotment.needs else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
@@ -33,7 +38,13 @@ def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda
             if dag is not None:
                 jobs += dag.make_jobs(open_tasks, allotment.to, now, pack_size)
             agenda.touch(run)
+        if allotment.forfeited is not None:  # First, or the node would grant new credit in between.
+            effects.append(Send(allotment.to, Forfeited(allotment.forfeited, allotment.backlog)))
         effects += _messages(dispatcher, dags, jobs, allotment.to, allotment.backlog)
+    for to, (run, task) in dispatcher.upcoming():
+        if (dag := dags.get(run)) and dag.is_waiting(task):
+            values = dag.blobs.lacking(task, to, dispatcher.members)
+            effects += [Send(to, BlobsNeeded(run, values))] if values else []
     effects += [Send(to, Offer(queues)) for to, queues in dispatcher.offers(now)]
     if dispatcher.with_needs.is_active:
         effects += [Send(to, Wanted(wants)) for to, wants in dispatcher.with_needs.wants(now)]

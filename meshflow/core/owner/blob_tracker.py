@@ -35,6 +35,9 @@ _FEW = 32
 """A run with at most this number of tasks stays on one node if possible, because each further node needs a process for
 it."""
 
+_MAX_AHEAD = 64
+"""The number of inputs of a task that a node is told to fetch before it gets the job."""
+
 _MAX_FILES = 1000
 """The number of files that are remembered. The last ones are sufficient, because a task that needs a file usually
 starts soon after the file exists."""
@@ -45,6 +48,8 @@ class BlobTracker:
 
     def __init__(self, run: RunId, fold: DagRun, keep_s: float) -> None:
         self.files = HeldFiles()
+        self.freed = NO_NODE
+        """The node on which the last attempt has ended. It has a free slot, so it is the best of equal homes."""
         self._run = run
         self._fold = fold
         self._keep_s = keep_s
@@ -74,30 +79,46 @@ class BlobTracker:
     def note_sent(self, inputs: Iterable[Input], to: NodeId) -> None:
         """A job with these inputs was sent to a node, which fetches their blobs."""
         self._last = to
+        self._note_copies(inputs, to)
+
+    def _note_copies(self, inputs: Iterable[Input], to: NodeId) -> None:
         for item in inputs:
             if item.value.holder:
                 self._nodes[item.value.holder] = self._nodes[to] = None
                 self._copies.setdefault(item.value.blob, {})[to] = None
+
+    def lacking(self, task: int, node: NodeId, members: Container[NodeId]) -> tuple[Value, ...]:
+        """The large inputs of a task that this node would have to fetch from others. It is told to, and so it must
+        later be told to delete them."""
+        inputs = [item for item in self.inputs(task, members) if item.value.holder not in (NO_NODE, node)]
+        inputs = [item for item in inputs if node not in self._copies.get(item.value.blob, ())][:_MAX_AHEAD]
+        self._note_copies(inputs, node)
+        return tuple([item.value for item in inputs])
 
     @property
     def has_homes(self) -> bool:
         """Whether tasks of the same shape may have different homes."""
         return bool(self._fold.held) or self._fold.total_count <= _FEW
 
-    def home(self, task: int) -> NodeId:
-        """The node that has most of the task's large inputs and files, by size. If there are none, a small run stays on
-        the node with its last job. NO_NODE: any node. This also applies to a task that has already been started,
-        because it may have failed due to its node."""
+    def home(self, task: int, node_count: int) -> tuple[NodeId, int]:
+        """The node that has most of the task's large inputs and files, and their bytes there. If there are none, a
+        small run stays on the node with its last job. NO_NODE: any node. This also applies to a task that has already
+        been started, because it may have failed due to its node.
+
+        A value with more consumers than there are nodes will be copied anyway, so each has only its share of it.
+        """
         files = self._fold.tasks.shapes[task].files
         if not self._fold.held and not files:
-            return self._last if self._fold.total_count <= _FEW and not self._fold.attempts[task] else NO_NODE
+            return self._last if self._fold.total_count <= _FEW and not self._fold.attempts[task] else NO_NODE, 0
         sizes = self.files.sizes(files)
         for producer in self._fold.producers(task) if self._fold.held else ():
             value = self._fold.ends[producer].value
             if value.holder:
+                count = self._fold.consumer_count(producer)
                 for node in {value.holder: None} | self._copies.get(value.blob, {}):
-                    sizes[node] += value.size_bytes
-        return max(sizes, key=lambda node: sizes[node], default=NO_NODE)
+                    sizes[node] += value.size_bytes // (count if count > node_count else 1)
+        home = max(sizes, key=lambda node: (sizes[node], node == self.freed), default=NO_NODE)
+        return home, sizes[home]
 
     def discard(self, task: int, value: Value) -> None:
         """Delete this value, which comes from an invalid attempt, unless it is the result of the task that was reported

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.definitions import Definitions, definition_of
+from meshflow.core.owner.ranking import earlier_requests
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.asks import PendingAsks, RecordRepair, RunClaim, RunLoad
@@ -54,6 +55,8 @@ class Load(Struct, frozen=False):
     batches: list[Batch] = field(default_factory=list)
     definition: WorkflowSpec | DagDefinition | None = None
     """The content of `blob`; None before it was read."""
+    earlier: bytes = b""
+    """The durations of the last run of its dag (`ranking.py`)."""
 
     @property
     def entries(self) -> Iterator[Entry]:
@@ -226,7 +229,8 @@ class Claims:
         epoch = load.epoch + 1
         token = f"{self.me}/claim/{load.next_seq}"
         batch = Batch(load.run, load.next_seq, token, (Claimed(self.me, epoch),), wall_at)
-        return [self._asks.ask(RunClaim(load.run), Append(batch))]
+        earlier = earlier_requests(load.record.workflow, load.definition, wall_at) if load.record else ()
+        return [self._asks.ask(RunClaim(load.run), Append(batch), *earlier)]
 
     def take(self, run: RunId) -> Load:
         """Remove and return the load of a run whose claim was answered."""

@@ -12,7 +12,8 @@ Invariants:
    end of the previous one is known. If it is returned or lost earlier, nothing has happened, and its next
    attempt has the same number.
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
-8. Tasks that free memory go before the other tasks of their priority (`order.py`).
+8. Tasks that free memory go before the other tasks of their priority (`order.py`), and then those with the longest
+   way to the end (`ranking.py`).
 9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`, `old_nodes.py`).
 10. No guest gets an `at_most_once` task without a duration, because it might cut it.
 11. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
@@ -21,11 +22,12 @@ Invariants:
 
 import math
 from collections.abc import Sequence
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
-from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, permanent, streaming
+from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, Fills, permanent, streaming
 from meshflow.core.dispatch.queue import Waiting
+from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.core.lifetime import needs_after_cut
 from meshflow.core.owner.absent_nodes import AbsentNodes
 from meshflow.core.owner.active_attempts import ActiveAttempts
@@ -34,6 +36,7 @@ from meshflow.core.owner.inquiry import TakeoverInquiry
 from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import chains, order
@@ -43,7 +46,7 @@ from meshflow.core.run.packs import end_entry, packs, split_completed, start_ent
 from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import finished_entry, lost_entry, out_of_memory_entry, retry_wait_s, returned_entry
 from meshflow.core.worker.backlog import rows_bytes
-from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
+from meshflow.ids import NO_NODE, NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import SINCE_BUILD, UNOBSERVED_NODE
 from meshflow.protocol.effects import Effect, Emit, Send
@@ -84,8 +87,20 @@ _MAX_NUMBER = 2**62
 """The limit for the numbers of attempts that peers report. Numbers that continue from here still fit into 64 bits."""
 
 
+class _Place(NamedTuple):
+    """Where a task waits."""
+
+    queue: str
+    priority: int
+    needs: str
+    home: NodeId
+    """The node that suits it best."""
+    home_bytes: int
+
+
 class DagOwner:
-    """One dag run that this node manages. `initial` is the data given to `start_dag`, or None."""
+    """One dag run that this node manages. `initial` is the data given to `start_dag`, or None. `earlier` has
+    the durations of the last run of its dag."""
 
     def __init__(
         self,
@@ -97,6 +112,7 @@ class DagOwner:
         settings: OwnerSettings,
         initial: Value | None,
         names: dict[NodeId, str],
+        earlier: bytes = b"",
     ) -> None:
         self.run = record.run
         self.parent = workflow_of(record.run)
@@ -106,6 +122,7 @@ class DagOwner:
         self._absent = AbsentNodes(fold, self.active)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
+        self._ranking = Ranking(fold, definition, earlier)
         self._record = record
         self._definition = definition
         self._dispatcher = dispatcher
@@ -163,22 +180,56 @@ class DagOwner:
             self._paused_tasks += tasks
             return
         fold = self.fold
+        self._ranking.note_ready(len(tasks))
         if fold.held or fold.total_count > len(fold.spec.tasks):
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
             self._push_first([*first])
             tasks = [task for task in tasks if task not in first]
         kind = self._place if self.blobs.has_homes or fold.needs.own else fold.tasks.shapes.__getitem__
+        places: dict[_Place, list[int]] = {}
         for group in packs(tasks, kind, len(tasks)):
-            self._dispatcher.push_tasks(self.run, group, *self._place(group[0]))
+            places.setdefault(self._place(group[0]), []).extend(group)
+        for place, group in places.items():
+            self._queue(self._plan(group, place), place)
 
-    def _push_first(self, tasks: Sequence[int]) -> None:
+    def _plan(self, tasks: Sequence[int], place: _Place) -> Sequence[int]:
+        """Queue tasks that will meet for the same node, before their results have to travel. Returns the others."""
+        dispatcher, nodes = self._dispatcher, self._dispatcher.serving(place.queue)
+        if place.home_bytes or not (dispatcher.has_hosts and self.fold.spec.edges and 1 < len(nodes) < len(tasks)):
+            return tasks
+        planned: dict[int, None] = {}
+        slots = {node: max(1, dispatcher.slots(node)) for node in nodes}
+        for home, share in paths.divide(tasks, slots) if (paths := self._ranking.paths) else ():
+            self._queue(share, place._replace(home=home, home_bytes=PLANNED))
+            planned.update(dict.fromkeys(share))
+        return [task for task in tasks if task not in planned]
+
+    def _queue(self, tasks: Sequence[int], place: _Place, *, is_first: bool = False) -> None:
+        queue, priority, needs, home, home_bytes = place
+        if tasks:
+            self._dispatcher.push_tasks(
+                self.run,
+                tasks,
+                queue,
+                priority,
+                home,
+                needs,
+                home_bytes=home_bytes,
+                is_first=is_first,
+                ranks=self._ranking.ranks,
+            )
+
+    def _push_first(self, tasks: Sequence[int], meeting: NodeId = NO_NODE) -> None:
         for group in reversed([*packs(tasks, self._place, len(tasks))]):
-            self._dispatcher.push_tasks(self.run, group, *self._place(group[0]), is_first=True)
+            place = self._place(group[0])
+            if meeting and self._dispatcher.has_hosts and not place.home_bytes:
+                place = place._replace(home=meeting, home_bytes=PLANNED)
+            self._queue(group, place, is_first=True)
 
-    def _prioritize(self, tasks: Sequence[int]) -> None:
-        """Move those of these tasks to the front that wait in the queue."""
+    def _prioritize(self, tasks: Sequence[int], meeting: NodeId = NO_NODE) -> None:
+        """Move those of these tasks to the front that wait in the queue. Their results are needed at `meeting`."""
         if tasks and self._paused_tasks is None and not self._takeover.hold_back(()):
-            self._push_first([task for task in self.waiting_of(tasks) if task < self._logged_count])
+            self._push_first([task for task in self.waiting_of(tasks) if task < self._logged_count], meeting)
 
     def pause(self, is_paused: bool) -> None:
         """Send no more jobs, or continue. Repeating this changes nothing."""
@@ -188,14 +239,14 @@ class DagOwner:
             paused_tasks, self._paused_tasks = self._paused_tasks, None
             self._push(self.waiting_of(paused_tasks))
 
-    def _place(self, task: int) -> tuple[str, int, NodeId, str]:
-        """The queue on which the task waits, its priority, the node that suits it best, and what it needs."""
+    def _place(self, task: int) -> _Place:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
         is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
         is_permanent = self._dispatcher.expects_guests and self._needs_permanent_node(task)
         queue = permanent(spec.queue) if is_permanent else spec.queue
-        return streaming(queue) if is_streaming else queue, spec.priority, self.blobs.home(task), needs
+        home = self.blobs.home(task, len(self._dispatcher.serving(spec.queue)))
+        return _Place(streaming(queue) if is_streaming else queue, spec.priority, needs, *home)
 
     def _needs_permanent_node(self, task: int) -> bool:
         spec = self.fold.tasks.shapes[task]
@@ -222,6 +273,14 @@ class DagOwner:
     def is_behind(self) -> bool:
         """Whether so many entries wait for the store that no more jobs may be sent."""
         return self.log.backlog_count > self._settings.max_backlog
+
+    @property
+    def fills(self) -> Fills | None:
+        """For the dispatcher; None: the run has no long tasks."""
+        if (is_long := self._ranking.is_long) is None:
+            return None
+        slots = self._dispatcher.slots
+        return lambda task, node, count: self.active.count_at(node) + count >= slots(node) and is_long(task)
 
     def is_waiting(self, task: int) -> bool:
         """Whether the task still needs an attempt."""
@@ -332,6 +391,8 @@ class DagOwner:
         if report.is_out_of_memory:
             nodes = self._dispatcher.with_needs.totals(self.fold.tasks.shapes[attempt.task].queue)
             end = out_of_memory_entry(end, self.fold, nodes)
+        self.blobs.freed = sender
+        self._ranking.note_end(end)
         effects = self._end_attempt(end)
         if end.rows and not end.follows:
             self._end_kept(end, report.kept)
@@ -365,13 +426,14 @@ class DagOwner:
             report, lambda first, tasks: self.active.take_pack(sender, first, tasks), self._names.get(sender, sender)
         )
         if end.tasks:
+            self._ranking.note_end(end)
             self._follow(self._record_entry(end, sum(map(len, end.values))))
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
 
     def _end_attempt(self, end: TaskEnded) -> list[Effect]:
         was, weight = self.fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels) + len(end.needs)
         step = self._record_entry(end, weight + rows_bytes(end.rows or end.new_rows))
-        self._prioritize(order.memory_blockers(self.fold, end.task))
+        self._prioritize(order.memory_blockers(self.fold, end.task), end.value.holder)
         if end.rows:
             self.log.add(checks_ownership=True)  # The instances wait for it (invariant 5).
         self._follow(step)
@@ -524,6 +586,7 @@ class DagOwner:
         state, reason = self.fold.outcome()
         # Not together with the append, because such a request is performed even if the append is refused.
         last = [self.log.final_ask(self._progress.update(state, reason, wall_at)), *self.blobs.drop_all()]
+        self.log.add(requests=self._ranking.save_requests(self._record.workflow, wall_at))
         self._record_entry(RunEnded(state, reason), then=last)
         if not (is_last and state is State.COMPLETED):
             self.write_provenance(wall_at)
@@ -531,10 +594,12 @@ class DagOwner:
     # --- time ---
 
     def wake(self, now: float) -> list[Effect]:
-        """Queue tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
+        """Queue and rank tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
         effects: list[Effect] = []
         self._push(self.waiting_of(self._takeover.release(now)))
         self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
+        if ranks := self._ranking.update(now):
+            self._dispatcher.rerank(self.run, ranks)
         if now >= self._ask_at():
             self._asked_at = now
             silent = self.active.silent(now - self._settings.silent_s)

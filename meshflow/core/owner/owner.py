@@ -24,6 +24,7 @@ from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.definitions import Definitions
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.ranking import earlier_of
 from meshflow.core.owner.relay import Relay
 from meshflow.core.owner.stop_notices import DAG_STOPPED
 from meshflow.core.owner.workflowowner import WorkflowOwner
@@ -267,7 +268,7 @@ class Owner:
         if answers[0] is not True or answers[1] is not True:
             return [] if isinstance(answers[0], Refused) else self.run_open(self.me, run)
         self.published += [load.batches[0] for load in (admission.workflow, *admission.dags)]
-        dags = [load for load, is_mine in zip(admission.dags, answers[2:], strict=False) if is_mine is True]
+        dags = admission.claimed_dags(answers)
         is_written = len(answers) == len(admission.requests) + len(admission.then)
         effects = self._manage_admitted(admission.workflow, now, [dag_run_name(load.run) for load in dags], is_written)
         self._workflows[run].submitter = client
@@ -292,7 +293,7 @@ class Owner:
             case RunLoad(run=run):
                 return self._claims.loaded(run, answers, self._wall.at(now))
             case RunClaim(run=run):
-                return self._claimed(run, answers[0] is True, now)
+                return self._claimed(run, answers, now)
             case LogAppend(run=run) if run in self._endings:
                 return self._ended(run, answers, now)
             case LogAppend(run=run):
@@ -384,10 +385,11 @@ class Owner:
 
     # --- claiming ---
 
-    def _claimed(self, run: RunId, is_ours: bool, now: float) -> list[Effect]:
+    def _claimed(self, run: RunId, answers: Sequence[object], now: float) -> list[Effect]:
         load = self._claims.take(run)
-        if not is_ours:
+        if answers[0] is not True:
             return []
+        load.earlier = earlier_of(answers[1:])
         assert load.record is not None, run
         epoch = load.epoch + 1
         log = RunLog(run, self.me, epoch, load.next_seq + 1, self._asks)
@@ -426,7 +428,9 @@ class Owner:
         fold = DagRun(definition.spec, keeps_ends=keeps_ends, is_streaming=is_streaming, keep_going=record.keep_going)
         for entry in load.entries:
             fold.apply(entry)
-        dag = DagOwner(record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names)
+        dag = DagOwner(
+            record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names, load.earlier
+        )
         dag.pause(dag.parent in self._paused)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay

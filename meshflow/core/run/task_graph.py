@@ -61,10 +61,6 @@ class TaskGraph:
         """Whether the task is not a root."""
         return bool(self._parents[task]) or task in self._mapped
 
-    def parents(self, task: int) -> list[int]:
-        """The tasks for which this one waits, in the order of the edges."""
-        return [parent for parent, _ in self._parents[task]]
-
     def only_child(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
         children = () if task in self._mapped else self._children[task]
@@ -91,6 +87,10 @@ class TaskGraph:
         """The tasks that get the value of this task, including the instances of mapped tasks."""
         children = self._children[task]
         return [*children, *self._children[self._mapped[task]]] if task in self._mapped else children
+
+    def consumer_count(self, task: int) -> int:
+        """The number of these tasks."""
+        return len(self._children[task]) + (len(self._children[self._mapped[task]]) if task in self._mapped else 0)
 
     def first_consumers(self, task: int, most: int) -> Sequence[int]:
         """Some of these tasks, in a time that does not grow with their number."""

@@ -175,6 +175,11 @@ class Worker:
                 if len(self._held) > self._slots and not self._credit.may_wait(sender, part.width):
                     self._return_job(held)  # at once: a slot of another node may be free
 
+    def forfeited(self, sender: NodeId, count: int, share: int) -> None:
+        """An owner gives up credit, because it sends a long job. No jobs are taken in advance for now."""
+        self._credit.arrived(sender, max(0, count), share)
+        self._pace.raise_estimate(2 * self.settings.horizon_s * self.settings.slots)
+
     def needed(self, run: RunId, values: tuple[Value, ...]) -> None:
         """A job that may come next needs these values. Those of the jobs that are here are fetched first."""
         self._fetches += [] if self.is_draining else [FetchBlobs(run, values)]

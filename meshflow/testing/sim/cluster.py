@@ -97,6 +97,7 @@ class Cluster:
             id_,
             f"sim://{id_}",
             name=f"n{len(self.nodes) + 1}",
+            host=f"host{len(self.nodes) + 1}",
             queues=tuple(queues),
             slots=slots,
             store="sim",

@@ -16,15 +16,14 @@ from meshflow.testing.sim.world import Lifecycle, World
 LARGE_BYTES = 8_000_000
 """The size that a large value counts as."""
 
-_FETCH_S = 0.002
-"""The seconds for the transfer of a blob from its holder."""
-
 
 class Shelf:
     """The blobs of one node."""
 
     def __init__(self, world: World, life: Lifecycle, commits: Commits) -> None:
         self.blobs: dict[str, bytes] = {}
+        self._arrivals: dict[str, float] = {}
+        """The time at which each copy that is on its way will be here."""
         self._world = world
         self._life = life
         self._commits = commits
@@ -51,7 +50,16 @@ class Shelf:
             available = self.blobs | found
             then({value.blob: data for value in values if (data := _find(available, value.blob))})
 
-        self._world.clock.after(_FETCH_S if held else 0.0, lambda: self._life.do(arrive))
+        self._world.clock.after(self._copy(held), lambda: self._life.do(arrive))
+
+    def _copy(self, values: Sequence[Value]) -> float:
+        """The seconds until these values are here."""
+        now = self._world.clock.now
+        arrivals = self._arrivals = {key: at for key, at in self._arrivals.items() if at > now}
+        for key in [value.blob for value in values if value.blob not in arrivals]:
+            arrivals[key] = max(arrivals.values(), default=now) + self._world.copy_s
+            self._world.copy_count += 1
+        return max((arrivals[value.blob] - now for value in values), default=0.0)
 
     def save(self, keys: Sequence[str], then: Callable[[], None]) -> None:
         """Copy the blobs that are here to the store."""

@@ -66,6 +66,9 @@ class World:
         """The executions, in the order of their starts."""
         self.shelves: dict[NodeId, dict[str, bytes]] = {}
         """The large values on each living node."""
+        self.copy_s = 0.002
+        """The seconds in which a node copies a large value from another. It copies one after the other."""
+        self.copy_count = 0
         self.contents: dict[str, bytes] = {}
         """The contents of all large values that have ever been created, for the checks."""
         self.dead_hosts: dict[NodeId, None] = {}
