@@ -64,7 +64,7 @@ quick: $(VENV)/.test ## Run the quick tests and the examples, for example on ano
 	@$(PYTEST) $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
 	@$(PYTEST) $(PARALLEL) $(QUICK_SYSTEM)
 
-EXTRAS := h5py pandas pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray
+EXTRAS := h5py netCDF4 pandas pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
 	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(EXTRAS)

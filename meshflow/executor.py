@@ -29,7 +29,6 @@ from concurrent import futures
 from concurrent.futures import process
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack, suppress
-from functools import partial
 from itertools import islice
 from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
@@ -41,7 +40,15 @@ from meshflow.models.job_needs import NeedOptions
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import ArgumentProxy
-from meshflow.session.calls.calls import CallOptions, Calls, CallSender, cancel_all, describe_counts, program_code
+from meshflow.session.calls.calls import (
+    CallOptions,
+    Calls,
+    CallSender,
+    cancel_all,
+    describe_counts,
+    program_code,
+    want_all,
+)
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed
 from meshflow.sources.program import ProgramCode
@@ -190,7 +197,12 @@ class Executor(futures.Executor):
         until = None if timeout is None else time.monotonic() + timeout
         self._pool.check()
         rows = zip(*iterables, strict=False)
-        submit = partial(self._calls.map, self._options, self._with_initializer(fn))
+        function = self._with_initializer(fn)
+
+        def submit(rows: Iterable[tuple[Any, ...]]) -> list[CallFuture[T]]:
+            want_all(submitted := self._calls.map(self._options, function, rows))
+            return submitted
+
         if buffersize is None:
             return _in_order(deque(submit(rows)), until)
         waiting = deque(submit(islice(rows, buffersize)))
@@ -267,7 +279,7 @@ class _Pool:
         with self._lock:
             self.check()
             self._pending[future.call] = future
-        future.add_done_callback(self._ended)
+        future.when_done(self._ended)
 
     def send(self, calls: Sequence[Call], code: bytes) -> None:
         """Send calls."""
@@ -282,7 +294,7 @@ class _Pool:
             self._forget(calls)
             raise
         for future in accepted:
-            future.add_done_callback(self._ended)
+            future.when_done(self._ended)
 
     def cancel(self, calls: Sequence[Call]) -> None:
         """End calls, even if they run."""

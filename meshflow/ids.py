@@ -70,6 +70,11 @@ def calls_of(client: NodeId) -> RunId:
     return RunId(f"{_CALLS}{client}")
 
 
+def client_of(run: RunId) -> NodeId:
+    """The opposite of `calls_of`."""
+    return NodeId(run.removeprefix(_CALLS))
+
+
 def is_calls(run: RunId) -> bool:
     """Whether `run` represents the calls of a client."""
     return run.startswith(_CALLS)

@@ -59,7 +59,13 @@ CLOCKS = ("now", "today", "utcnow")
 """What tells the time in `datetime`, which the core may import as the type of a native value."""
 
 THIRD_PARTY: dict[str, tuple[str, ...]] = {
-    "msgpack": ("processes/ipc/frames.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
+    "msgpack": (
+        "processes/ipc/frames.py",
+        "pickling/buffers.py",
+        "packing/references.py",
+        "keyspace/dumps.py",
+        "keyspace/lua.py",
+    ),
     "msgspec": ("protocol/structs.py", "models/conversion.py"),
     "cloudpickle": ("pickling/pickler.py",),
     "cryptography": ("values/transfer.py", "replication/certificates.py"),
@@ -88,7 +94,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "numpy": ("flows/plain_values.py", "volumes/file_types.py", "volumes/plain_results.py"),
     "joblib": ("joblib_backend.py",),
     "threadpoolctl": ("joblib_backend.py", "processes/runner/grant.py"),
-    "dask": ("dask_get.py",),
+    "dask": ("dask_get.py", "client/dask_graph.py"),
     "pytest": ("pytest_plugin.py",),
     "nbclient": ("notebooks/kernel_session.py",),
     "nbformat": ("notebooks/kernel_session.py",),

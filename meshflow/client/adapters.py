@@ -5,6 +5,7 @@ from typing import Any
 
 from meshflow.client.client import Client
 from meshflow.moved import stored_as
+from meshflow.protocol.member import Member
 
 
 @stored_as("meshflow.client.adapters", "Kind")
@@ -30,4 +31,9 @@ def slot_count(client: Client, queue: str) -> int:
     Raises:
         NoMesh: no node answers.
     """
-    return sum(each.member.slots for each in client.nodes() if each.state == "alive" and queue in each.member.queues)
+    return sum(member.slots for member in serving_members(client, queue))
+
+
+def serving_members(client: Client, queue: str) -> list[Member]:
+    """The nodes that serve a queue. Raises as `slot_count`."""
+    return [each.member for each in client.nodes() if each.state == "alive" and queue in each.member.queues]

@@ -24,7 +24,7 @@ from meshflow.core.worker.backlog import Spool
 from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
-from meshflow.ids import NodeId, is_calls
+from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls
 from meshflow.protocol.asks import OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
@@ -124,7 +124,7 @@ class Node:
         self.lifetime = Lifetime(me.lifetime_s, cut_at, settings.idle_s, rng, now) if me.is_guest else None
         self.is_cut = False
         """Whether the time of this guest is over. The shell must end its tasks, and leave."""
-        self.inventory = Inventory(self._asks, settings.worker.check_s)
+        self.inventory = Inventory(self._asks, settings.worker.check_s, self._has_calls)
         """The large values on this node. The shell reports fetched and saved ones."""
         self._runs = Owner(
             me.id, self._asks, definitions, settings.claims, settings.owner, settings.dispatch, self.wall, now
@@ -241,7 +241,7 @@ class Node:
                 self._runs.dispatcher.demand(sender, granted, received, now)
             case Offer(queues=queues, is_caller=True) if not queues:
                 self._callers.remove(sender)
-                return self._worker.caller_gone(sender)
+                return [*self._worker.caller_gone(sender), *self.inventory.located(calls_of(sender), None)]
             case Offer(queues=queues, is_caller=is_caller):
                 # A stranger must introduce itself first. Otherwise, its credit would be kept forever.
                 if is_caller:
@@ -374,6 +374,13 @@ class Node:
                 self._worker.output(attempt, chunk)
             case Returned(attempt=attempt, lacks=lacks, started_count=started_count):
                 self._worker.returned(attempt, lacks, started_count)
+
+    def has_caller(self, client: NodeId) -> bool:
+        """Whether this is a client that makes calls on this node, and is not gone."""
+        return client in self._callers
+
+    def _has_calls(self, run: RunId) -> bool:
+        return client_of(run) in self._callers
 
     def must_store(self, report: Finished) -> bool:
         """Whether the large result of an attempt must be in the store before its end is reported. A guest may be killed

@@ -5,6 +5,7 @@ Functions that are sent by name contain none, and work on every version.
 
 import re
 import sys
+from collections.abc import Sequence
 
 from meshflow.errors import WorkflowImportError
 
@@ -24,9 +25,11 @@ def refuse_byte_code(pickled: bytes, python: str) -> None:
         raise WorkflowImportError(f"byte code of Python {python} cannot run on Python {PYTHON}")
 
 
-def add_version_mark(pickled: bytes) -> bytes:
-    """The pickle of a function. If it contains byte code, the version follows its end, where `pickle` ignores it."""
-    return pickled + f"mf:python{PYTHON};".encode() if _BYTE_CODE in pickled else pickled
+def add_version_mark(pickled: bytes, parts: Sequence[bytes] = ()) -> bytes:
+    """The pickle of a function. If it contains byte code, or the `parts` for which it stands do, the version follows
+    its end, where `pickle` ignores it."""
+    has_code = any(_BYTE_CODE in bytes(each) for each in (pickled, *parts))
+    return pickled + f"mf:python{PYTHON};".encode() if has_code else pickled
 
 
 def check_version_mark(pickled: bytes) -> None:

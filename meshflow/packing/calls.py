@@ -24,7 +24,9 @@ from meshflow.interpreter import python_version
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
+from meshflow.packing.references import ChainedArguments, dump_references
 from meshflow.pickling import buffers, pickler, random_streams
+from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.buffers import BorrowedValue, MovingFile
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
@@ -35,6 +37,7 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
 
 _DIGEST_BYTES = 16
+_MAX_CODE_BYTES = 256 * 1024
 _HOST = socket.gethostname()
 _ANY_BYTES = "latin-1"
 """An encoding that can decode any bytes."""
@@ -89,11 +92,27 @@ class Terminated(BaseException):
     """SIGTERM: raised in the main thread of a task process, so that a task can clean up its own data and processes."""
 
 
+class CodeData:
+    """A function with large data, such as an array in a global. Like arguments, it is shared with other calls."""
+
+    def __init__(self, value: Data) -> None:
+        self.value = value
+
+    def __len__(self) -> int:
+        return len(self.value)
+
+    def whole_code(self, code: bytes) -> bytes:
+        """The code with the function in it, for older nodes."""
+        flat = self.value if isinstance(self.value, bytes) else self.value.flatten()
+        return pickler.dump_simple(DeferredCall(buffers.load, flat)) + code
+
+
 def dump_function(
     function: Callable[..., object], trailer: bytes = b"", generators: list[object] | None = None
-) -> tuple[str, bytes]:
-    """The digest of the function, and the function as bytes. `trailer` describes the modules that it imports
-    (`sources/program.py`). The random generators that its code has are added to `generators`.
+) -> tuple[str, bytes, CodeData | None]:
+    """The digest of the function, and its code: the function as bytes, or only a name for it, if it has large data.
+    `trailer` describes the modules that it imports (`sources/program.py`). The random generators that its code has are
+    added to `generators`.
 
     Raises:
         TypeError: it cannot be called, or only within an event loop.
@@ -109,15 +128,15 @@ def dump_function(
 
 
 @lru_cache
-def _dump_reference(module: str, name: str, trailer: bytes) -> tuple[str, bytes]:
+def _dump_reference(module: str, name: str, trailer: bytes) -> tuple[str, bytes, CodeData | None]:
     return _dump_code(getattr(sys.modules[module], name), trailer)
 
 
 def _dump_code(
     function: Callable[..., object], trailer: bytes, generators: list[object] | None = None
-) -> tuple[str, bytes]:
+) -> tuple[str, bytes, CodeData | None]:
     try:
-        pickled, found = pickler.dump_function(function)
+        parts, large, found = pickler.dump_function(function, buffers.LARGE_BYTES)
     except ValueRefused as refused:
         function_name = getattr(function, "__qualname__", type(function).__name__)
         raise ValueRefused(
@@ -125,8 +144,13 @@ def _dump_code(
         ) from None
     if generators is not None:
         generators += found
-    code = python_version.add_version_mark(pickled) + trailer
-    return digest_of(code), code
+    if not large and sum(map(len, parts)) <= _MAX_CODE_BYTES:
+        code = python_version.add_version_mark(b"".join(parts)) + trailer
+        return digest_of(code), code, None
+    data = buffers.share(parts, large)
+    name = digest_of(dump_references(data, lambda section: section.digest))
+    code = python_version.add_version_mark(pickler.dump_simple(name), parts) + trailer
+    return digest_of(code), code, CodeData(data)
 
 
 def digest_of(code: bytes) -> str:
@@ -192,9 +216,9 @@ def unpack_flat(value: bytes | list[Any]) -> list[Any]:
     return value if isinstance(value, list) else buffers.unpack(value)[1]
 
 
-def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
+def load_results(results: Iterable[Any], *, is_own: bool = True) -> Iterator[tuple[bool, Any]]:
     """The result of each call of a batch: whether it returned, and the returned value or the exception. The last calls
-    of a batch may be missing, see `Callee.run`.
+    of a batch may be missing, see `Callee.run`. `is_own` is that of `buffers.load`.
 
     Raises:
         Exception: one of them is not a result.
@@ -202,7 +226,7 @@ def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
     for result in results:
         if isinstance(result, _VALUE_TYPES):
             try:
-                returned = buffers.load(result, is_own=True)
+                returned = buffers.load(result, is_own=is_own)
             except BaseException as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
                 yield False, exc
             else:
@@ -217,9 +241,9 @@ class Callee:
     """One function inside a task process, and its calls. All exceptions of a call are sent to the caller, except
     `Terminated`."""
 
-    def __init__(self, code: bytes, folder: bytes = b"") -> None:
+    def __init__(self, code: bytes, folder: bytes = b"", data: Data | None = None) -> None:
         """The function is called in `folder`. If `folder` is empty or does not exist, it is called in the current
-        folder."""
+        folder. `data` is the value of its `CodeData`."""
         self._pid = os.getpid()
         self._folder = folder
         self._function: Callable[..., object] | None = None
@@ -232,7 +256,7 @@ class Callee:
             self._program = load_context(code)
             self._settings = call_settings.settings_in(code)
             self._prepare_process()
-            self._function = pickler.loads(code)
+            self._function = pickler.loads(code) if data is None else buffers.load(data)
             module_values.apply_pending()
         except Terminated:
             raise
@@ -248,15 +272,17 @@ class Callee:
 
     def run(
         self,
-        calls: Sequence[Data],
+        calls: Sequence[Data | ChainedArguments],
         packet: int = 1,
         cells: "list[int] | memoryview[int] | None" = None,
         buffer: memoryview | None = None,
+        max_bytes: int = 0,
     ) -> list[Result]:
         """Perform the calls one after the other, and return their results for `load_results`. This ends early, with at
         least one result, if the results are large, if the calls take long, or if the node requests it through `cells`,
         which also show the progress (`system/shared_progress.py`). If there is a `buffer`, each result is written there
-        before the next call begins, for `buffered_results`."""
+        before the next call begins, for `buffered_results`. With `max_bytes`, a larger result is the last one, and is
+        for the node to keep."""
         if self._folder:
             with suppress(OSError):
                 os.chdir(self._folder)
@@ -271,7 +297,7 @@ class Callee:
         if self._program is not None and self._program.snapshot is not None:
             self._program.snapshot.code = (function,)
         results: list[Result] = []
-        remaining_bytes = MAX_RESULT_BYTES
+        remaining_bytes, dump = MAX_RESULT_BYTES, buffers.dump_for_node if max_bytes else buffers.dump_result
         now = time.perf_counter()
         until = now + MAX_S
         cells = [0, 0] if cells is None else cells
@@ -281,11 +307,11 @@ class Callee:
             cells[STARTED] = before_first + cell
             if results and cells[HALT] == packet:  # After it was written: see `system/shared_progress.py`.
                 break
-            result = _call(function, data)
+            result = _call(function, data, dump)
             results.append(result)
             remaining_bytes -= sum(map(len, result)) if type(result) is list else len(result)
             before, now = now, time.perf_counter()
-            if remaining_bytes <= 0 or now >= until:
+            if remaining_bytes <= 0 or now >= until or (max_bytes and len(result) > max_bytes):
                 break
             if now - before > FORK_S and os.getpid() != self._pid:  # A process that the call forked must stop.
                 break
@@ -325,15 +351,17 @@ def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list
     return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results]
 
 
-def _dump_last(value: object, data: Data, may_move: bool) -> Any:
+def _dump_last(value: object, data: object, may_move: bool) -> Any:
     return buffers.dump_out_of_band(value, MAX_WHOLE_BYTES)
 
 
 def _call(
-    function: Callable[..., object], data: Data, dump: Callable[[object, Data, bool], Result] = buffers.dump_result
+    function: Callable[..., object],
+    data: Data | ChainedArguments,
+    dump: Callable[[object, object, bool], Result] = buffers.dump_result,
 ) -> Result:
     try:
-        arguments, keywords = buffers.load(data)
+        arguments, keywords = data.load() if isinstance(data, ChainedArguments) else buffers.load(data)
         returned = function(*arguments, **keywords) if keywords else function(*arguments)
         try:
             result = dump(returned, data, True)

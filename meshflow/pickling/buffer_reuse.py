@@ -1,8 +1,8 @@
 """Finds the memory files that already contain some large data, so that it is in memory only once.
 
 Otherwise an array that is given to a thousand calls would be copied a thousand times before the first call starts. So
-before large data is copied, the files of calls that have not ended are searched for it (`SentFiles`). If it is found,
-this file is sent again, together with a pickle of the rest. So is the file of a huge result, whose arrays become
+before large data is copied, the files of calls that have not ended are searched for it (`SentFiles`). What is found
+is sent in its file again, and only the rest is copied. So is the file of a huge result, whose arrays become
 arguments. Likewise, a call returns unchanged objects in the file from which they were loaded (`ReceivedFile`).
 
 Whether data in a private mapping is unchanged is known to the kernel: it copies each page that is written to, and
@@ -19,7 +19,7 @@ Source: Linux, Documentation/admin-guide/mm/pagemap.rst.
 import io
 import mmap
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pickle import PickleBuffer, Pickler
@@ -45,6 +45,9 @@ _UNWRITTEN = bytes(
 
 _SAMPLE_BYTES = 64
 
+_MAX_FILES = 16
+"""A value uses no more files of others, because each needs a descriptor in every process."""
+
 _Key = tuple[int, bytes, bytes, bytes]
 """The size of a large object, and samples of its beginning, middle and end."""
 
@@ -58,6 +61,9 @@ class Span(NamedTuple):
     """Whether it is an object of type `bytes`; otherwise a buffer."""
 
 
+Place = tuple[MemoryFile, Span]
+
+
 class SentFiles:
     """The files of this process. Objects smaller than `min_bytes` are ignored."""
 
@@ -66,9 +72,6 @@ class SentFiles:
         self._files: WeakValueDictionary[_Key, MemoryFile] = WeakValueDictionary()
         self._offsets: WeakKeyDictionary[MemoryFile, dict[_Key, int]] = WeakKeyDictionary()
         self._mapped: WeakKeyDictionary[MemoryFile, mmap.mmap] = WeakKeyDictionary()
-        self._sent_once: WeakKeyDictionary[MemoryFile, dict[_Key, None]] = WeakKeyDictionary()
-        """For each file, the objects that were sent with only one call, in addition to the shared objects in the
-        file."""
         self._results: WeakKeyDictionary[mmap.mmap, MemoryFile] = WeakKeyDictionary()
 
     def add_result(self, file: MemoryFile, mapped: mmap.mmap) -> None:
@@ -98,45 +101,32 @@ class SentFiles:
             mapped = self._mapped[file] = mmap.mmap(file.fileno, len(file), mmap.MAP_PRIVATE, protection)
         return mapped
 
-    def share(self, parts: Sequence[bytes], large: Sequence[Large]) -> tuple[MemoryFile, bytes, list[Span]] | None:
-        """For a pickle in parts and its separate buffers: a file that contains most of the large ones, a new pickle,
-        and the places in the file of the buffers that the new pickle needs. None: the original form is better."""
-        pieces = [piece for piece in (*parts, *large) if len(piece) >= self._min_bytes]
-        offsets_by_file: dict[MemoryFile, dict[int, int]] = {}
+    def find(self, pieces: Iterable[Large]) -> dict[int, tuple[MemoryFile, int]]:
+        """The file and the offset of each piece that is in a file, by its `id`."""
+        found: dict[int, tuple[MemoryFile, int]] = {}
+        files: set[MemoryFile] = set()
         with suppress(OSError, RuntimeError):  # It cannot be mapped, or another thread sends something at this moment.
-            for piece in pieces:
-                for file, offset in self._locate(piece):
-                    offsets_by_file.setdefault(file, {})[id(piece)] = offset
-        if not offsets_by_file:
-            return None
-        sizes = {id(piece): len(piece) for piece in pieces}
-        file = max(offsets_by_file, key=lambda each: sum(sizes[piece] for piece in offsets_by_file[each]))
-        unshared = {_key(piece): None for piece in pieces if id(piece) not in offsets_by_file[file]}
-        before = self._sent_once.setdefault(file, {})
-        # An object that is sent a second time is worth a new file, together with the others.
-        if sum(key[0] for key in unshared) > sum(
-            sizes[piece] for piece in offsets_by_file[file]
-        ) or not before.keys().isdisjoint(unshared):
-            return None
-        before |= unshared
-        return file, *_pickle_without(parts, large, offsets_by_file[file])
+            for piece in sorted(pieces, key=len, reverse=True):
+                place = next(self._locate(piece), None)
+                if place is not None and (place[0] in files or len(files) < _MAX_FILES):
+                    found[id(piece)] = place
+                    files.add(place[0])
+        return found
 
     def _locate(self, piece: Large) -> Iterator[tuple[MemoryFile, int]]:
         """The places of a piece: in the file from which it was mapped, and in the one with which it was last sent."""
-        mapped_file = None
         at = None if isinstance(piece, bytes) else address_of(piece)
         for file, mapped in list(self._mapped.items()) if at is not None else ():
             start = address_of(mapped)
             if start is not None and at is not None and start <= at < start + len(mapped):
                 yield file, at - start
-                mapped_file = file
         for mapped, file in list(self._results.items()):
             offset = start_of(piece) - start_of(memoryview(mapped))
             if 0 <= offset <= len(mapped) - len(piece) and is_unwritten(start_of(piece), len(piece)):
                 yield file, offset
         key = _key(piece)
         last = self._files.get(key)
-        if last is not None and last is not mapped_file:
+        if last is not None:
             offset = self._offsets[last][key]
             if self.map(last).find(piece, offset, offset + len(piece)) == offset:
                 yield last, offset
@@ -204,26 +194,29 @@ def is_unwritten(address: int, size: int) -> bool:
     return len(kinds) == count and not kinds.translate(None, _UNWRITTEN)
 
 
-def _pickle_without(
-    parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, int]
-) -> tuple[bytes, list[Span]]:
-    """A pickle of the same value without the pieces that have an offset, by their `id`; and the places of these
+def pickle_without(
+    parts: Sequence[bytes], large: Sequence[Large], found: Mapping[int, tuple[MemoryFile, int]]
+) -> tuple[bytes, list[Place]]:
+    """A pickle of the same value without the pieces that were `found` in files, by their `id`; and the places of these
     pieces."""
-    spans: list[Span] = []
+    places: list[Place] = []
 
     def substitute(piece: Large, *, is_bytes: bool) -> object:
-        if id(piece) in offsets:
-            spans.append(Span(offsets[id(piece)], len(piece), is_bytes))
+        if id(piece) in found:
+            file, offset = found[id(piece)]
+            places.append((file, Span(offset, len(piece), is_bytes)))
             return PickleBuffer(piece)
         return piece if isinstance(piece, bytes) else bytes(piece) if piece.readonly else bytearray(piece)
 
-    if all(id(piece) in offsets for piece in large) and not any(id(part) in offsets for part in parts):
-        return b"".join(parts), [Span(offsets[id(each)], len(each), isinstance(each, bytes)) for each in large]
+    if all(id(piece) in found for piece in large) and not any(id(part) in found for part in parts):
+        for each in large:
+            substitute(each, is_bytes=isinstance(each, bytes))
+        return b"".join(parts), places
     joined = DeferredCall(b"".join, [substitute(part, is_bytes=False) for part in parts])
     value = DeferredCall(pickler.loads, joined, [substitute(each, is_bytes=isinstance(each, bytes)) for each in large])
     file = io.BytesIO()
     Pickler(file, pickler.PROTOCOL, buffer_callback=lambda _: None).dump(value)
-    return file.getvalue(), spans
+    return file.getvalue(), places
 
 
 def _key(piece: Large) -> _Key:

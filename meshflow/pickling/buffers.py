@@ -6,7 +6,7 @@ the host gets the file descriptor and maps the file, and its arrays are in this 
 memory file contains its own structure, so it has the same bytes in a store and on another host.
 
 A value that a call returns unchanged is a `BorrowedValue`: a separate pickle, and the file in which the data arrived.
-The same is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
+The same is done for arguments whose data is partly in the files of other calls (`buffer_reuse.py`).
 
 A huge result is a `MovingFile`: its memory is freed while its file grows, unless something else still refers to it.
 
@@ -28,7 +28,7 @@ import msgpack
 
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler
-from meshflow.pickling.buffer_reuse import ReceivedFile, SentFiles, Span
+from meshflow.pickling.buffer_reuse import Place, ReceivedFile, SentFiles, Span, pickle_without
 from meshflow.pickling.file_pool import FilePool, reopen
 from meshflow.pickling.pickler import Large
 from meshflow.system.memory_file import MemoryFile, write_memory_file
@@ -39,6 +39,9 @@ LARGE_BYTES = 64 * 1024
 
 HUGE_BYTES = 256 * 1024 * 1024
 """From this size, a second copy of a result matters more than the time to avoid it."""
+
+_FEW_BYTES = 256 * 1024
+"""Beside shared data, so little is not worth a file of its own."""
 
 _MAX_OPEN = 256
 """The maximum number of memory files that a process has at the same time, and of its mappings. Each of them has a file
@@ -87,27 +90,47 @@ class MovingFile(MemoryFile):
 
 
 class BorrowedValue:
-    """A pickle without its large parts, and the places of these parts in a file."""
+    """A pickle without its large parts, and the places of these parts in files."""
 
-    def __init__(self, file: MemoryFile, pickled: bytes, spans: Iterable[Sequence[Any]]) -> None:
-        self.file = file
+    def __init__(self, pickled: bytes, places: Sequence[Place]) -> None:
         self.pickled = pickled
-        self.spans = [Span(*span) for span in spans]
+        self.places = places
+        self._size_bytes = len(pickled) + sum(span.size for _, span in places)
+
+    @classmethod
+    def in_file(cls, file: MemoryFile, pickled: bytes, spans: Iterable[Sequence[Any]]) -> "BorrowedValue":
+        """A value whose parts are in one file."""
+        return cls(pickled, [(file, Span(*span)) for span in spans])
+
+    @classmethod
+    def of(cls, file: MemoryFile) -> "BorrowedValue":
+        """The value that fills a file."""
+        content = view_of(file)
+        pickled, spans = _read_table(content) if content[:1] == _MAGIC else (content, [])
+        return cls.in_file(file, bytes(pickled), spans)
 
     def __len__(self) -> int:
         """The total number of bytes."""
-        return len(self.pickled) + sum(span.size for span in self.spans)
+        return self._size_bytes
+
+    @property
+    def files(self) -> list[MemoryFile]:
+        """Its files, each once."""
+        return list(dict.fromkeys([file for file, _ in self.places]))
+
+    def parts(self) -> list[Large]:
+        """The large parts, in private mappings. Equal parts may have one place, but a change must affect only one."""
+        contents = {file: view_of(file) for file in self.files}
+        parts, ends = [memoryview(b"")] * len(self.places), dict.fromkeys(contents, 0)
+        for number, (file, span) in sorted(enumerate(self.places), key=lambda each: each[1][1]):
+            part = contents[file][span.offset : span.offset + span.size]
+            parts[number] = memoryview(bytearray(part)) if span.offset < ends[file] else part
+            ends[file] = max(ends[file], span.offset + span.size)
+        return [bytes(part) if span.is_bytes else part for part, (_, span) in zip(parts, self.places, strict=True)]
 
     def flatten(self) -> bytes:
         """The value as bytes, for another host."""
-        content = _content(self.file, mmap.MAP_PRIVATE)
-        return b"".join(pieces_of([self.pickled], _parts(content, self.spans)))
-
-    def shared(self) -> tuple[MemoryFile, bytes] | None:
-        """The file, and the second argument for `from_remainder`. None: less than half of the file is needed."""
-        if 2 * sum(span.size for span in self.spans) < len(self.file):
-            return None
-        return self.file, pack_remainder(self.pickled, self.spans)
+        return b"".join(pieces_of([self.pickled], self.parts()))
 
 
 @stored_as("meshflow.models.parcels", "Apart")
@@ -160,9 +183,8 @@ def pack_remainder(pickled: bytes, spans: Sequence[Span]) -> bytes:
 
 
 def from_remainder(file: MemoryFile, remainder: bytes) -> BorrowedValue:
-    """A value on another host. It consists of a file that it shares with other values there, and the data that is not
-    in the file."""
-    return BorrowedValue(file, *msgpack.unpackb(remainder))
+    """A value that consists of a file that it shares with other values, and the data that is not in the file."""
+    return BorrowedValue.in_file(file, *msgpack.unpackb(remainder))
 
 
 def dump(value: object) -> bytes | MemoryFile:
@@ -192,9 +214,30 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryF
         PickleFailed: as `dump`.
     """
     parts, large = pickler.dump_parts(value, LARGE_BYTES, uses)
-    if (large or len(parts) > 1) and (shared := sent_files.share(parts, large)) is not None:
-        return BorrowedValue(*shared)
-    return to_bytes_or_file(parts, large, _write_arguments)
+    if not large and len(parts) == 1:
+        return to_bytes_or_file(parts, large, _write_arguments)
+    return share(parts, large, may_be_whole=True)
+
+
+def share(
+    parts: Sequence[bytes], large: Sequence[Large], *, may_be_whole: bool = False
+) -> bytes | MemoryFile | BorrowedValue:
+    """A pickle and its buffers, of which only those are copied that are in no file yet. Equal values get the same
+    pickle and equal parts. `may_be_whole`: unless a single file is quicker."""
+    pieces = [piece for piece in (*parts, *large) if len(piece) >= LARGE_BYTES]
+    found = sent_files.find(pieces)
+    if may_be_whole and not found and sum(map(len, parts)) <= _FEW_BYTES:
+        return to_bytes_or_file(parts, large, _write_arguments)
+    new = [piece for piece in pieces if id(piece) not in found]
+    is_little = may_be_whole and sum(map(len, new)) <= _FEW_BYTES
+    if new and not is_little and MemoryFile.open_count < _MAX_OPEN:
+        padded = [each for piece in new for each in (piece, bytes(-len(piece) % _ALIGNMENT))]
+        with suppress(OSError):  # No descriptors are left.
+            file, offsets = _write_arguments(padded), [0, *accumulate(map(len, padded))][::2]
+            found |= {id(piece): (file, offset) for piece, offset in zip(new, offsets, strict=False)}
+    if not found:
+        return to_bytes_or_file(parts, large, _write_arguments)
+    return BorrowedValue(*pickle_without(parts, large, found))
 
 
 def dump_kept(value: object) -> bytes | MemoryFile:
@@ -250,8 +293,15 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
         if spans is not None:
             with suppress(OSError):  # No descriptors are left.
                 file = MemoryFile(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
-                return BorrowedValue(file, b"".join(parts), spans)
+                return BorrowedValue.in_file(file, b"".join(parts), spans)
     return to_bytes_or_file(parts, large, files.fill_writable, value if may_move else None)
+
+
+def dump_for_node(value: object, arguments: object, may_move: bool = False) -> bytes | MemoryFile:
+    """As `dump_result`, in a file that a node can keep."""
+    if are_plain((value,)):
+        return pickler.dump_simple(value)
+    return to_bytes_or_file(*pickler.dump_parts(value, LARGE_BYTES), pooled_file, value if may_move else None)
 
 
 def to_bytes_or_file(
@@ -283,7 +333,7 @@ def load(data: bytes | MemoryFile | BorrowedValue | OutOfBandPickle, *, is_own: 
     if isinstance(data, OutOfBandPickle):
         return pickler.loads(data.pickled, data.large)
     if isinstance(data, BorrowedValue):
-        return pickler.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
+        return pickler.loads(data.pickled, data.parts())
     if isinstance(data, MemoryFile):
         is_huge = len(data) >= HUGE_BYTES
         is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
@@ -316,13 +366,14 @@ def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple
     for value in values:
         if type(value) is bytes:
             packed.append(value)
-        elif isinstance(value, MemoryFile | BorrowedValue) and len(filenos) < max_files:
-            if isinstance(value, MemoryFile):
-                packed.append((len(filenos), len(value)))
-                filenos.append(value.fileno)
-            else:
-                packed.append((len(filenos), len(value.file), value.pickled, value.spans))
-                filenos.append(value.file.fileno)
+        elif isinstance(value, MemoryFile) and len(filenos) < max_files:
+            packed.append((len(filenos), len(value)))
+            filenos.append(value.fileno)
+        elif isinstance(value, BorrowedValue) and len(filenos) + len(used := value.files) <= max_files:
+            row = len(filenos), len(used[0]), value.pickled, [span for _, span in value.places]
+            further = [len(file) for file in used[1:]]
+            packed.append((*row, further, [used.index(file) for file, _ in value.places]) if further else row)
+            filenos += [file.fileno for file in used]
         else:
             packed.append(value.flatten() if isinstance(value, MemoryFile | BorrowedValue) else value)
     frame: bytes = msgpack.packb((*fields, packed))
@@ -337,9 +388,19 @@ def unpack(frame: bytes, filenos: Sequence[int] = ()) -> tuple[list[Any], list[A
     ]
 
 
-def _unpack_file(filenos: Sequence[int], number: int, size_bytes: int, *returned: Any) -> MemoryFile | BorrowedValue:
-    memory_file = MemoryFile(filenos[number], size_bytes)
-    return BorrowedValue(memory_file, *returned) if returned else memory_file
+def _unpack_file(
+    filenos: Sequence[int],
+    number: int,
+    size_bytes: int,
+    pickled: bytes = b"",
+    spans: Sequence[Sequence[Any]] = (),
+    further_bytes: Sequence[int] = (),
+    which: Sequence[int] = (),
+) -> MemoryFile | BorrowedValue:
+    used = [MemoryFile(filenos[at], size) for at, size in enumerate((size_bytes, *further_bytes), number)]
+    if not pickled:
+        return used[0]
+    return BorrowedValue(pickled, [(used[which[at] if which else 0], Span(*span)) for at, span in enumerate(spans)])
 
 
 def view_of(memory_file: MemoryFile) -> memoryview:

@@ -22,7 +22,7 @@ from importlib.util import find_spec
 from operator import attrgetter, itemgetter
 from traceback import walk_stack
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVarTuple
+from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from weakref import WeakKeyDictionary
 
 import cloudpickle
@@ -51,6 +51,8 @@ another limit. A node can hold several of this size. Results are pickled in part
 
 PROTOCOL = 5
 """The protocol of `pickle`."""
+
+P = TypeVar("P", bound="_Pickler")
 
 Large = bytes | memoryview
 """Data that is left out of a pickle: an object of type `bytes`, or the content of an object that supports buffers."""
@@ -101,17 +103,10 @@ def dumps(value: object, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes:
     return data
 
 
-def dump_function(function: object) -> tuple[bytes, list[object]]:
-    """A function as bytes, and the random generators that its code has. Raises as `dumps`."""
-    file = io.BytesIO()
-    pickler = FunctionPickler(file)
-    try:
-        with user_modules.shipping():
-            pickler.dump(function)
-    except Exception as exc:  # As above.
-        raise ValueRefused(_describe_type(function), format_error(exc)) from None
-    check_size(_describe_type(function), file.tell(), MAX_PAYLOAD_BYTES)
-    return file.getvalue(), [*pickler.generators.values()]
+def dump_function(function: object, large_bytes: int) -> tuple[list[bytes], list[Large], list[object]]:
+    """A function in the form of `dump_parts`, and the random generators that its code has. Raises as `dumps`."""
+    parts, large, pickler = _dump_out_of_band(FunctionPickler, function, function, large_bytes)
+    return parts, large, [*pickler.generators.values()]
 
 
 def dump_parts(value: object, large_bytes: int, uses: list[int] | None = None) -> tuple[list[bytes], list[Large]]:
@@ -156,7 +151,14 @@ def dump_parts_as(
         _PlainPickler(_Writer(parts), protocol=PROTOCOL).dump(value)
         return (parts, []) if len(parts) == 1 else extract_large_bytes(parts, [], large_bytes)
     except (_NotPlain, RecursionError):
-        parts.clear()
+        make = functools.partial(_PartsPickler, generators=generators)
+    return _dump_out_of_band(make, value, original, large_bytes)[:2]
+
+
+def _dump_out_of_band(
+    make: Callable[..., P], value: object, original: object, large_bytes: int
+) -> tuple[list[bytes], list[Large], P]:
+    parts: list[Any] = []
     buffers: list[tuple[int, Large]] = []
 
     def is_in_band(buffer: pickle.PickleBuffer) -> bool:
@@ -171,14 +173,13 @@ def dump_parts_as(
 
     try:
         with user_modules.shipping():
-            pickler = _PartsPickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=is_in_band)
-            pickler.generators = generators
+            pickler = make(_Writer(parts), protocol=PROTOCOL, buffer_callback=is_in_band)
             pickler.dump(value)
     except Exception as exc:  # A user's __reduce__ may raise anything.
         raise ValueRefused(_describe_type(original), format_error(exc)) from None
     # A large buffer that stays in the pickle is written as it is.
     parts = [part.raw() if isinstance(part, pickle.PickleBuffer) else part for part in parts]
-    return extract_large_bytes(parts, buffers, large_bytes)
+    return *extract_large_bytes(parts, buffers, large_bytes), pickler
 
 
 def extract_large_bytes(
@@ -239,6 +240,16 @@ def load_restricted(data: bytes) -> Any:
 def dump_to_file(value: object, file: IO[bytes]) -> None:
     """Write a pickle for programs without MeshFlow. Only the classes of scripts need cloudpickle there."""
     cloudpickle.dump(value, file, PROTOCOL)
+
+
+def visit(value: object, is_leaf: Callable[[Any], bool]) -> None:
+    """Call `is_leaf` with each part of a value, as pickle finds them. Raises as pickle does."""
+
+    class Visitor(pickle.Pickler):
+        def persistent_id(self, part: Any) -> object:
+            return 0 if is_leaf(part) else None
+
+    Visitor(io.BytesIO(), 5, buffer_callback=lambda _: None).dump(value)
 
 
 def dump_simple(value: object) -> bytes:
@@ -333,7 +344,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 class _PartsPickler(_Pickler):
     """Leaves the data of more kinds of arrays out of the pickle."""
 
-    generators: _Generators | None = None
+    def __init__(self, file: "_Writer", generators: _Generators | None = None, **options: Any) -> None:
+        super().__init__(file, **options)
+        self.generators = generators
 
     def reducer_override(self, obj: object) -> Any:
         if self.generators is not None and random_streams.is_generator(obj) and not random_streams.global_name(obj):

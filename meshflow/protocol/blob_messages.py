@@ -35,7 +35,7 @@ class BlobsKept(Struct, tag=32):
 
 
 class AskBlob(Struct, tag=33):
-    """Node or client to the holder of a blob: send it to me. Answered by BlobAt. If both are nodes on the same host,
+    """To the holder of a blob: send it to me. Either may be a client. Answered by BlobAt. If both are on the same host,
     the answer comes through a local socket instead."""
 
     number: int
@@ -50,6 +50,10 @@ class AskBlob(Struct, tag=33):
     the sender."""
     holder: NodeId = NO_NODE
     """The node that has the blob, if the sender cannot reach it. The receiver must first fetch it from there."""
+    is_flexible: bool = False
+    """Whether the sender may be told to wait, or to ask a node with a copy, and takes a small blob in the answer."""
+    start: int = -1
+    """From 0: the answer must contain the piece that begins here."""
 
 
 class BlobAt(Struct, tag=34):
@@ -65,3 +69,11 @@ class BlobAt(Struct, tag=34):
     """The key of the encryption. Secret."""
     is_stored: bool = False
     """Whether the store has it now, because the request asked for this."""
+    data: bytes = b""
+    """A piece of the blob, in place of a port."""
+    start: int = 0
+    """Where this piece begins."""
+    copy: NodeId = NO_NODE
+    """A node with a copy, which should be asked instead."""
+    is_pending: bool = False
+    """Whether the real answer comes later."""

@@ -40,6 +40,8 @@ class FlatJob(Struct, tag=45):
     is_reusing: bool = False
     forced: tuple[str, ...] = ()
     needs: str = ""
+    max_inline_bytes: int = 0
+    code_data: bytes = b""
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -61,9 +63,9 @@ def flatten(job: Job) -> FlatJob:
 
 
 def job_row(job: Job) -> tuple[Any, ...]:
-    """The fields that are written. That for needs is left out if there are none. Raises as `flatten`."""
+    """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    return row if job.needs else row[:-1]
+    return row if row[-2] or row[-1] else row[:-2] if job.needs else row[:-3]
 
 
 def unflatten(flat: FlatJob) -> Job:

@@ -258,6 +258,17 @@ class BatchJob(_Job, kw_only=True):
     timeout_s: float | None = None
     is_fetched: bool = False
     """Whether the client fetches a result that is too large for a message, which then stays on the node."""
+    inputs: tuple[Input, ...] = ()
+    """The blobs to which its calls and `code_data` refer (`packing/references.py`)."""
+    max_inline_bytes: int = 0
+    """A larger result stays on the node; 0: see `is_fetched`."""
+    code_data: bytes = b""
+    """The function, in the form of a call's arguments, if it is too large for its code."""
+
+    @property
+    def blobs(self) -> list[Value]:
+        """The values that it needs and that are not inline."""
+        return [each.value for each in self.inputs]
 
     @property
     def payloads(self) -> tuple[str, ...]:

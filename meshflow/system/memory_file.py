@@ -6,14 +6,11 @@ import fcntl
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import cached_property
 
 from meshflow.system import linux
 
 _MAX_PIECES = 1024
 """The maximum number of pieces for one write call (IOV_MAX of Linux)."""
-
-_NAME_BYTES = 16
 
 _FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
 
@@ -53,14 +50,6 @@ class MemoryFile:
 
     def __len__(self) -> int:
         return self._size_bytes
-
-    @cached_property
-    def name(self) -> str:
-        """A name for the content, for receivers that get it in several ways."""
-        return os.urandom(_NAME_BYTES).hex()
-
-    def shared(self) -> None:
-        """Do nothing: a memory file in the arguments of a call has no other users."""
 
     @property
     def is_in_memory(self) -> bool:

@@ -4,7 +4,7 @@ Invariants:
 1. A blob is fetched only once at a time, even if many jobs wait for it. At most `AT_ONCE` blobs are fetched at the same
    time.
 2. A blob is searched on this node, then on its holder, then in the store. A node that moves a blob first saves it in
-   the store. So a blob that is in none of these places is lost.
+   the store. So a blob that is in none of these places is lost. Those of calls are never in the store.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from functools import partial
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.node import Node
 from meshflow.event_log import log_problem
-from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId, is_calls
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
 from meshflow.protocol.attempts import Attempt
@@ -41,6 +41,9 @@ _AT_ONCE_BYTES = 256 * 1024 * 1024
 """The maximum total size of values that are fetched at the same time. A single value may be larger."""
 
 _MAX_AHEAD = 256
+
+_CLIENT = "client"
+"""In place of the host of a client, to which nobody connects."""
 
 
 class MissingInputs(Struct):
@@ -142,7 +145,7 @@ class Blobs:
         run, key = attempt.run, value_key(attempt, persist=persist)
         try:
             memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
-            if persist or must_store or self._shelf.is_full:
+            if (persist or must_store or self._shelf.is_full) and not is_calls(run):
                 self._cache_copy(run, key, memory_file)
                 self._store(run, key, then)
                 return
@@ -217,6 +220,8 @@ class Blobs:
 
     def host_of(self, node: NodeId) -> str:
         """The host at which this node is reached; empty: the node is gone."""
+        if self._node.has_caller(node):
+            return _CLIENT
         member = self._node.membership.members.get(node)
         is_alive = member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
         with suppress(BadAddress):  # The node reports its own address.
@@ -227,7 +232,8 @@ class Blobs:
     def gateway_to(self, node: NodeId) -> NodeId:
         """A node with the store and several networks, if there is no connection to this node. Nodes with the store ask
         no others, so that no two wait for each other."""
-        if self._node.membership.me.has_store or self._transport.address_in_use(node) is not None:
+        is_connected = self._node.has_caller(node) or self._transport.address_in_use(node) is not None
+        if self._node.membership.me.has_store or is_connected:
             return NO_NODE
         gateways = (each.id for each in self._node.membership.nodes() if each.has_store and each.further_hosts)
         return next((each for each in gateways if each != node), NO_NODE)
@@ -286,7 +292,10 @@ class Blobs:
             self._on_fetched(fetch, found)
 
     def _ask_store(self, fetch: _Fetch) -> None:
-        self._stored.get(fetch.run, fetch.value, partial(self._on_fetched, fetch))
+        if is_calls(fetch.run):
+            self._loop.call_soon(self._on_fetched, fetch, None)
+        else:
+            self._stored.get(fetch.run, fetch.value, partial(self._on_fetched, fetch))
 
     def _on_fetched(self, fetch: _Fetch, found: Found) -> None:
         self._running_count -= 1

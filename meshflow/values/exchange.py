@@ -1,8 +1,10 @@
-"""Transfers large values between nodes: a node asks the holder of a value, and gets it in the fastest possible way.
+"""Transfers large values: a node or a client asks the holder of a value, and gets it in the fastest possible way.
 
 On the same host, the holder sends the file itself (`handover.py`). From another host, the value is fetched over a
-separate TCP connection (`ticket_port.py`). If that port cannot be reached, the holder saves the value in the store. If
-the holder itself cannot be reached, a node with the store and with several networks fetches the value and passes it on.
+separate TCP connection (`ticket_port.py`), or from a node that has copied it (`fanout.py`). If that port cannot be
+reached, the holder saves the value in the store. Calls do without the store: their values then come as *pieces* in
+messages, and so do those of a client, which has no port. If the holder itself cannot be reached, a node with the store
+and with several networks fetches the value and passes it on.
 
 Invariants:
 1. Every request gets an answer: it is repeated as long as the holder exists, and then the value is searched elsewhere.
@@ -19,19 +21,31 @@ from typing import Protocol
 
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId, is_calls
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.inspection_messages import TEST_VALUE, TEST_VALUE_BYTES
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, field
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover, transfer
+from meshflow.values.fanout import Fanout
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
 
 _RETRY_S = 1.0
 """The pause, in seconds, before a holder that has not answered is asked again."""
 
 _DIRECT_ASKS = 2
-"""After this number of requests without a connection to the holder, a gateway is asked."""
+"""After this number of requests without a connection to the holder, a gateway is asked. After as many without an
+answer of a node with a copy, the holder is asked again."""
+
+_PIECE_BYTES = 256 * 1024
+_WINDOW_BYTES = 8 * _PIECE_BYTES
+"""So much is requested ahead, so that the link is busy while pieces are encrypted and written."""
+
+_SILENT_ASKS = 5
+"""Pieces are requested again after this number of pauses without one, for each value that shares the link."""
+
+_CLOSED_S = 600.0
+"""For this time, a port that could not be reached is not tried again."""
 
 Then = Callable[[MemoryFile | None], None]
 
@@ -72,10 +86,24 @@ class _BlobRequest(Struct, frozen=False):
     is_stored: bool = False
     origin: NodeId = NO_NODE
     """The node that has the blob, if `holder` is only a gateway to it."""
+    referrer: NodeId = NO_NODE
+    """The node that has the blob for certain, if `holder` only has a copy."""
+    is_flexible: bool = True
     ask_count: int = 0
+    break_count: int = 0
     retry_timer: asyncio.TimerHandle | None = None
     connection: transfer.Connection | None = None
     """The connection over which the blob arrives; None: the holder has not answered."""
+    file: MemoryFile | None = None
+    """The pieces that have arrived."""
+    asked_bytes: int = 0
+    """The end of the pieces that were requested."""
+    followers: dict[tuple[NodeId, int], AskBlob] = field(default_factory=dict)
+    """The requests of others for this blob, which are answered when it is here."""
+
+    @property
+    def is_arriving(self) -> bool:
+        return self.connection is not None or self.file is not None
 
     def end(self) -> None:
         """Stop waiting for the blob."""
@@ -86,9 +114,9 @@ class _BlobRequest(Struct, frozen=False):
 
 
 class Exchange:
-    """The exchange of one node. `host` is the address of its port."""
+    """The exchange of one node or client. `host` is the address of its port; None: it has none."""
 
-    def __init__(self, me: NodeId, host: str, loop: asyncio.AbstractEventLoop, node: ExchangeHost) -> None:
+    def __init__(self, me: NodeId, host: str | None, loop: asyncio.AbstractEventLoop, node: ExchangeHost) -> None:
         self._me = me
         self._loop = loop
         self._node = node
@@ -97,9 +125,17 @@ class Exchange:
         self._busy: dict[tuple[NodeId, int], None] = {}
         """The nodes and request numbers for which a blob is being fetched, or saved in the store."""
         self._fetchers = ThreadPoolExecutor(AT_ONCE, "meshflow-fetch")
-        self._port = TicketPort(host, loop)
+        self._port = None if host is None else TicketPort(host, loop)
+        self._fanout = Fanout(loop, self._on_request, self._refer, sends_once=host is None)
+        self._closed_until: dict[NodeId, float] = {}
+        """The holders whose ports cannot be reached."""
         self._listener: socket.socket | None = None
         """The socket for blobs from this host. It is opened when this node first needs a blob."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is being fetched, and nobody waits for a turn."""
+        return not self._requests and self._fanout.is_idle
 
     def close(self) -> None:
         """End all transfers, and start no more."""
@@ -111,7 +147,9 @@ class Exchange:
             request.end()
         self._requests.clear()
         self._fetchers.shutdown(wait=False, cancel_futures=True)
-        self._port.close()
+        self._fanout.close()
+        if self._port is not None:
+            self._port.close()
 
     def handle(self, sender: NodeId, message: AskBlob | BlobAt) -> None:
         """Handle a message from another node."""
@@ -147,25 +185,57 @@ class Exchange:
 
     def _ask(self, number: int) -> None:
         request = self._requests[number]
-        if request.origin and not self._node.host_of(request.holder):
-            request.holder, request.origin = request.origin, NO_NODE
-        if not self._node.host_of(request.holder):
+        is_gone = not self._node.host_of(request.holder)
+        is_overdue = request.ask_count >= _DIRECT_ASKS and not request.is_arriving
+        if request.referrer and (is_gone or is_overdue):
+            self._ask_referrer(number)
+            return
+        if is_gone and request.origin:
+            self._turn_to(number, request.origin)
+            return
+        if is_gone:
             self._complete(number, None)
             return
-        if request.connection is None:
-            request.ask_count += 1
-            is_overdue = request.ask_count > _DIRECT_ASKS and not (request.origin or request.is_for_store)
-            if is_overdue and (gateway := self._node.gateway_to(request.holder)):
-                request.holder, request.origin = gateway, request.holder
-            ask = AskBlob(number, request.run, request.key, request.is_for_store, request.is_offered, request.origin)
-            self._node.send(request.holder, ask)
+        request.ask_count += 1
+        may_detour = is_overdue and not (request.origin or request.is_for_store)
+        if may_detour and (gateway := self._node.gateway_to(request.holder)):
+            request.holder, request.origin = gateway, request.holder
+        if not request.is_arriving:
+            self._send_ask(number, request, 0 if self._wants_pieces(request) else -1)
+        elif request.file is not None and request.ask_count > _SILENT_ASKS * len(self._requests):
+            request.ask_count, request.asked_bytes = 0, len(request.file) + _PIECE_BYTES
+            self._send_ask(number, request, len(request.file))
         request.retry_timer = self._loop.call_later(_RETRY_S, self._ask, number)
 
+    def _wants_pieces(self, request: _BlobRequest) -> bool:
+        return is_calls(request.run) and self._loop.time() < self._closed_until.get(request.holder, 0.0)
+
+    def _send_ask(self, number: int, request: _BlobRequest, start: int) -> None:
+        how = (request.is_for_store, request.is_offered, request.origin, request.is_flexible, start)
+        self._node.send(request.holder, AskBlob(number, request.run, request.key, *how))
+
+    def _turn_to(self, number: int, holder: NodeId) -> None:
+        """Begin again, with this node."""
+        request = self._requests[number]
+        request.end()
+        request.origin = request.origin if holder == request.holder else NO_NODE
+        request.holder, request.connection, request.file, request.ask_count = holder, None, None, 0
+        self._ask(number)
+
+    def _ask_referrer(self, number: int) -> None:
+        request = self._requests[number]
+        holder, request.referrer, request.is_flexible = request.referrer, NO_NODE, False
+        self._turn_to(number, holder)
+
     def _complete(self, number: int, found: MemoryFile | None) -> None:
-        request = self._requests.pop(number, None)
-        if request is not None:
-            request.end()
+        request = self._requests.get(number)
+        if request is not None and request.referrer and found is None:
+            self._ask_referrer(number)
+        elif request is not None:
+            self._requests.pop(number).end()
             request.then(found)
+            for (asker, _), ask in request.followers.items():
+                self._on_request(asker, ask)
 
     def _accept(self, listener: socket.socket) -> None:
         """A holder on this host has connected."""
@@ -182,14 +252,46 @@ class Exchange:
         request = self._requests.get(answer.number)
         if request is None or request.holder != sender or request.connection is not None:
             return
-        if not answer.size_bytes:
+        if answer.is_pending:
+            request.ask_count = 0
+        elif answer.data:
+            self._on_piece(request, answer)
+        elif request.file is not None and (answer.copy or answer.size_bytes):  # The answer to a repeated request.
+            return
+        elif answer.copy:
+            request.referrer = request.referrer or request.origin or sender
+            self._turn_to(answer.number, answer.copy)
+        elif answer.size_bytes:
+            self._connect(request, answer)
+        else:
             request.is_stored = answer.is_stored
             self._complete(answer.number, None)
+
+    def _on_piece(self, request: _BlobRequest, piece: BlobAt) -> None:
+        if piece.start != len(request.file or b""):
             return
-        request.connection = transfer.Connection()
-        host = self._node.host_of(sender)
-        fetching = self._loop.run_in_executor(self._fetchers, self._receive, request.connection, host, answer)
-        fetching.add_done_callback(partial(self._received, answer.number))
+        try:
+            request.file = request.file or self._node.new_file(piece.size_bytes)
+            request.file.append(piece.data)
+        except (OSError, MeshflowError) as problem:
+            log_problem(f"there is no room for the large value {request.key!r}: {problem}")
+            self._complete(piece.number, None)
+            return
+        request.ask_count, request.asked_bytes = 0, max(len(request.file), request.asked_bytes if piece.start else 0)
+        if len(request.file) >= piece.size_bytes:
+            self._complete(piece.number, request.file)
+        while request.asked_bytes < min(piece.size_bytes, len(request.file) + _WINDOW_BYTES):
+            self._send_ask(piece.number, request, request.asked_bytes)
+            request.asked_bytes += _PIECE_BYTES
+
+    def _connect(self, request: _BlobRequest, answer: BlobAt) -> None:
+        request.connection, host = transfer.Connection(), self._node.host_of(request.holder)
+        try:
+            fetching = self._loop.run_in_executor(self._fetchers, self._receive, request.connection, host, answer)
+        except RuntimeError:  # A program that ends gets no further threads.
+            self._on_broken(answer.number)
+        else:
+            fetching.add_done_callback(partial(self._received, answer.number, request.connection))
 
     def _receive(self, connection: transfer.Connection, host: str, answer: BlobAt) -> MemoryFile | None:
         try:
@@ -199,15 +301,24 @@ class Exchange:
             return None
         return memory_file
 
-    def _received(self, number: int, done: "asyncio.Future[MemoryFile | None]") -> None:
+    def _received(self, number: int, over: transfer.Connection, done: "asyncio.Future[MemoryFile | None]") -> None:
         memory_file = None if done.cancelled() else done.result()
-        request = self._requests.get(number)
-        if memory_file is None and request is not None:
-            request.end()
-            request.connection, request.is_for_store = None, True
-            self._ask(number)
-        else:
+        if memory_file is not None:
             self._complete(number, memory_file)
+        elif number in self._requests and self._requests[number].connection is over:
+            self._on_broken(number)
+
+    def _on_broken(self, number: int) -> None:
+        """The blob has not arrived over its own connection."""
+        request, now = self._requests[number], self._loop.time()
+        self._closed_until = {holder: until for holder, until in self._closed_until.items() if until > now}
+        self._closed_until[request.holder] = now + _CLOSED_S
+        request.break_count += 1
+        if request.break_count > _DIRECT_ASKS or (request.referrer and not is_calls(request.run)):
+            self._complete(number, None)  # An older node sends no pieces.
+            return
+        request.is_for_store = not is_calls(request.run)
+        self._turn_to(number, request.holder)
 
     # --- giving ---
 
@@ -223,10 +334,21 @@ class Exchange:
                 self._offer(sender, ask, write_memory_file([bytes(TEST_VALUE_BYTES)]))
         elif ask.is_for_store and (not ask.is_offered or self._is_waiting_for_store(ask.key)):
             self._node.send(sender, BlobAt(ask.number))
+        elif ask.is_flexible and (arriving := self._arriving(ask.key)) is not None:
+            arriving.followers[sender, ask.number] = ask
+            self._refer(sender, ask, NO_NODE)
         else:
             self._busy[sender, ask.number] = None
             holder = sender if ask.is_offered else ask.holder
             self._node.fetch_for_peer(ask.run, ask.key, holder, partial(self._on_fetched, sender, ask))
+
+    def _arriving(self, key: str) -> _BlobRequest | None:
+        """The request by which a blob arrives now. It waits for nobody else, so others may wait for it."""
+        return next((each for each in self._requests.values() if each.key == key and each.is_arriving), None)
+
+    def _refer(self, asker: NodeId, ask: AskBlob, copy: NodeId) -> None:
+        """Tell an asker to turn to a node with a copy; empty: to wait."""
+        self._node.send(asker, BlobAt(ask.number, copy=copy, is_pending=not copy))
 
     def _is_waiting_for_store(self, key: str) -> bool:
         """Whether this node could not fetch a blob, and has asked its holder to save it in the store. If that holder
@@ -243,8 +365,22 @@ class Exchange:
     def _serve(self, sender: NodeId, ask: AskBlob, memory_file: MemoryFile) -> None:
         if ask.is_for_store:
             self._put_into_store(sender, ask)
-        elif not handover.send(sender, ask.number, memory_file):
+        elif ask.start >= 0:
+            self._send_piece(sender, ask, memory_file, ask.start)
+        elif handover.send(sender, ask.number, memory_file):
+            return
+        elif ask.is_flexible and len(memory_file) <= _PIECE_BYTES:
+            self._send_piece(sender, ask, memory_file, 0)
+        elif not ask.is_flexible or self._fanout.admit(sender, ask, len(memory_file)):
             self._offer(sender, ask, memory_file)
+
+    def _send_piece(self, sender: NodeId, ask: AskBlob, memory_file: MemoryFile, start: int) -> None:
+        size_bytes, data = len(memory_file), b""
+        with suppress(OSError):  # The asker is told that the blob is not here.
+            data = memory_file.read(start, max(0, min(_PIECE_BYTES, size_bytes - start)))
+        self._node.send(sender, BlobAt(ask.number, size_bytes if data else 0, data=data, start=start))
+        if start and start + len(data) == size_bytes:
+            self._fanout.ended(ask.key, sender, True)
 
     def _put_into_store(self, sender: NodeId, ask: AskBlob) -> None:
         def stored(is_stored: bool) -> None:
@@ -256,10 +392,17 @@ class Exchange:
 
     def _offer(self, sender: NodeId, ask: AskBlob, memory_file: MemoryFile) -> None:
         """Let a node on another host fetch the blob."""
+        if self._port is None:
+            self._send_piece(sender, ask, memory_file, 0)
+            return
         try:
-            port, ticket, key = self._port.offer(memory_file)
+            port, ticket, key = self._port.offer(memory_file, partial(self._fanout.ended, ask.key, sender))
         except OSError as problem:
-            log_problem(f"large values go to other hosts through the store, because no port can be opened: {problem}")
-            self._put_into_store(sender, ask)
+            way = "in messages" if ask.is_flexible else "through the store"
+            log_problem(f"large values go to other hosts {way}, because no port can be opened: {problem}")
+            if ask.is_flexible:
+                self._send_piece(sender, ask, memory_file, 0)
+            else:
+                self._put_into_store(sender, ask)
             return
         self._node.send(sender, BlobAt(ask.number, len(memory_file), port, ticket, key))

@@ -59,7 +59,10 @@ class Shelf:
     """Keeps large values by their keys. `folder` returns the folder for files on disk, and is called when it is
     needed."""
 
-    def __init__(self, max_memory_bytes: int, folder: Callable[[], Path], loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, max_memory_bytes: int, folder: Callable[[], Path], loop: asyncio.AbstractEventLoop, max_files: int = 0
+    ) -> None:
+        self._max_files = max_files or _MAX_FILES
         self.memory_bytes = 0
         self._max_memory_bytes = self._setting_bytes = max_memory_bytes
         self._folder = folder
@@ -157,7 +160,7 @@ class Shelf:
 
     def _is_too_much(self, size_bytes: int) -> bool:
         staying_bytes = self.memory_bytes - self._spilling_bytes + size_bytes
-        return staying_bytes > self._max_memory_bytes or len(self._own_files) - self._spilling_count > _MAX_FILES
+        return staying_bytes > self._max_memory_bytes or len(self._own_files) - self._spilling_count > self._max_files
 
     def _spilled(self, key: str, blob: _Blob, done: "asyncio.Future[MemoryFile | str]") -> None:
         self._spilling_bytes -= len(blob.memory_file)

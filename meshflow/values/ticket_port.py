@@ -11,6 +11,7 @@ Invariants:
 import asyncio
 import os
 import socket
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -37,6 +38,12 @@ class _PendingConnection(Struct, frozen=False):
     ticket: bytes = b""
 
 
+class _Offer(Struct):
+    memory_file: MemoryFile
+    key: bytes
+    then: Callable[[bool], object]
+
+
 class TicketPort:
     """The port, at the address `host`."""
 
@@ -44,15 +51,15 @@ class TicketPort:
         self._host = host
         self._loop = loop
         self._server: socket.socket | None = None
-        self._tickets: dict[bytes, tuple[MemoryFile, bytes]] = {}
+        self._tickets: dict[bytes, _Offer] = {}
         self._pending: dict[int, _PendingConnection] = {}
         self._accepted_count = 0
         self._senders = ThreadPoolExecutor(AT_ONCE, "meshflow-send")
         self._sending: dict[Connection, None] = {}
 
-    def offer(self, memory_file: MemoryFile) -> tuple[int, bytes, bytes]:
+    def offer(self, memory_file: MemoryFile, then: Callable[[bool], object] = bool) -> tuple[int, bytes, bytes]:
         """Offer a value to the connection that sends a ticket. Returns the port, the ticket, and the key of the
-        encryption.
+        encryption. If a transfer begins, `then` gets whether it has sent everything.
 
         Raises:
             OSError: no port can be opened.
@@ -60,7 +67,7 @@ class TicketPort:
         if self._server is None:
             self._server = self._open()
         ticket, key = os.urandom(TICKET_BYTES), os.urandom(KEY_BYTES)
-        self._tickets[ticket] = memory_file, key
+        self._tickets[ticket] = _Offer(memory_file, key, then)
         self._loop.call_later(_TICKET_S, self._take, ticket)
         return self._server.getsockname()[1], ticket, key
 
@@ -90,7 +97,7 @@ class TicketPort:
         for pending in list(self._pending.values()):
             self._reject(pending)
 
-    def _take(self, ticket: bytes) -> tuple[MemoryFile, bytes] | None:
+    def _take(self, ticket: bytes) -> _Offer | None:
         """The value for the ticket, which is invalid afterwards."""
         found = self._tickets.pop(ticket, None)
         if not self._tickets:
@@ -144,14 +151,20 @@ class TicketPort:
         assert found is not None
         connection = Connection(pending.peer)
         self._sending[connection] = None
-        sending = self._loop.run_in_executor(self._senders, connection.send, *found)
-        sending.add_done_callback(partial(self._sent, pending, connection))
+        sending = self._loop.run_in_executor(self._senders, connection.send, found.memory_file, found.key)
+        sending.add_done_callback(partial(self._sent, pending, connection, found.then))
 
-    def _sent(self, pending: _PendingConnection, connection: Connection, done: "asyncio.Future[None]") -> None:
+    def _sent(
+        self,
+        pending: _PendingConnection,
+        connection: Connection,
+        then: Callable[[bool], object],
+        done: "asyncio.Future[None]",
+    ) -> None:
         del self._sending[connection]
         pending.peer.close()
         if not done.cancelled():
-            done.exception()  # The receiver will ask again.
+            then(done.exception() is None)  # After an error, the receiver asks again.
 
     def _reject(self, pending: _PendingConnection) -> None:
         self._forget(pending)

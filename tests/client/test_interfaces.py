@@ -67,6 +67,7 @@ def test_instances_have_no_further_attributes(client: Client) -> None:
 
 def test_an_async_future_has_all_that_a_caller_uses() -> None:
     for_producers = {"abandon", "set_cached", "set_running_or_notify_cancel"}
+    for_producers |= {"set_fetched", "set_held", "want", "when_here", "when_made"}
     assert public(CallFuture) - public(AsyncFuture) == for_producers
     assert issubclass(AsyncFuture, asyncio.Future)
     assert issubclass(CallFuture, Future)

@@ -36,7 +36,7 @@ def test_calls_are_offered_and_dispatched_when_credit_is_granted() -> None:
     calling.grant(ANN, 1)
     attempt = Attempt(CALLS, 1, 1, 1)
     job = BatchJob(attempt=attempt, name="square", queue="task", payload=SQUARE.digest, calls=(b"7",), is_fetched=True)
-    assert calling.pop(ANN) == [Work((job,), {SQUARE.digest: CODE}, 0)]
+    assert calling.pop(ANN) == [Work((replace(job, max_inline_bytes=65536),), {SQUARE.digest: CODE}, 0)]
     assert call.batch == attempt.task
 
 
@@ -104,13 +104,13 @@ def test_code_counts_for_the_size_of_a_message() -> None:
     assert [list(work.codes) for work in calling.pop(ANN, Work)] == [[SQUARE.digest], [ONCE.digest]]
 
 
-def test_oversized_call_fails_immediately_without_affecting_others() -> None:
+def test_oversized_call_for_older_nodes_fails_immediately_without_affecting_others() -> None:
     calling = Calling(ANN, max_message_bytes=2 * MARGIN_BYTES)
     room = MARGIN_BYTES - len(CODE)
     small, large = calling.add(bytes(room), bytes(room + 1))
     (ended,) = calling.pop_ended()
     assert ended.calls == (large,)
-    assert str(room + 1) in ended.reason
+    assert "upgrade them" in ended.reason
     assert "max_message_bytes" in ended.reason
     calling.grant(ANN, 2)
     assert [len(job.calls[0]) for job in calling.jobs(ANN)] == [len(small.data)]

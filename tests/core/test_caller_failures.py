@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.caller.outcomes import CallResults, LargeResult
+from meshflow.core.caller.outcomes import CallResults, HeldValue
 from meshflow.core.dispatch.dispatch import permanent
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
@@ -15,7 +15,7 @@ from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.resources import MAX_AMOUNT
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, RUN, member
-from tests.core.calling import CALLS, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
+from tests.core.calling import CALLS, CODE, GPU, ONCE, Calling, batch, done, failed, out
 
 # --- nodes that go, and what gets lost ---
 
@@ -305,31 +305,24 @@ def test_code_of_idle_functions_is_evicted() -> None:
 # --- results that stay on their node ---
 
 
-def held(function: Function = SQUARE) -> tuple[Calling, LargeResult]:
-    """A call whose result the shell must fetch from ANN."""
-    calling, _, attempt = out(b"7", function)
+def test_call_ends_while_its_large_result_stays_on_its_node() -> None:
+    calling, calls, attempt = out(b"7")
+    value = Value(b"", "key", 10**9, ANN)
+    calling.report(ANN, replace(done(attempt, seconds=2.0), value=value))
+    assert calling.pop_ended() == [CallResults(tuple(calls), held=HeldValue(value, CODE, 2.0))]
+    assert (calling.pop(ANN, BlobsDone), calling.caller.is_idle) == ([], True)
+
+
+def test_large_result_of_a_cancelled_call_is_dropped() -> None:
+    calling, calls, attempt = out(b"7", ONCE)
+    calling.caller.cancel(calls)
     calling.report(ANN, replace(done(attempt), value=Value(b"", "key", 10**9, ANN)))
-    assert (calling.pop_ended(), calling.caller.is_idle) == ([], False)
-    return calling, calling.caller.to_fetch.pop()
+    assert (calling.pop(ANN, BlobsDone), calling.pop_ended()) == ([BlobsDone(CALLS, ("key",))], [])
 
 
-def test_a_result_that_was_fetched_ends_its_call_and_is_dropped_by_its_node() -> None:
-    calling, large = held()
-    assert calling.caller.fetched(large, ["file"]) == [Send(ANN, BlobsDone(CALLS, ("key",)))]
-    assert (calling.pop_ended(), calling.caller.is_idle) == ([CallResults(large.calls, results=("file",))], True)
-
-
-def test_call_with_lost_result_is_retried_unless_at_most_once() -> None:
-    (again, first), (once, second) = held(), held(ONCE)
-    again.caller.fetched(first, [])
-    again.grant(ANN, 100, 1)
-    assert [job.calls for job in again.jobs(ANN)] == [(b"7",)]
-    once.caller.fetched(second, [])
-    assert ["at most once" in each.reason for each in once.pop_ended()] == [True]
-
-
-def test_close_during_result_fetch_ends_call_once() -> None:
-    calling, large = held()
-    assert Send(ANN, BlobsDone(CALLS, ())) in calling.caller.close()
-    assert calling.caller.fetched(large, ["file"]) == []
-    assert calling.pop_ended() == [CallResults(large.calls, reason="its client was closed")]
+def test_call_whose_input_is_gone_goes_back_to_the_shell_and_ends_with_its_client() -> None:
+    calling, calls, attempt = out(b"7")
+    calling.report(ANN, Returned(attempt, lacks=("key",)))
+    assert calling.caller.lacking == [(tuple(calls), CODE, ("key",))]
+    calling.caller.close()
+    assert calling.pop_ended() == [CallResults(tuple(calls), reason="its client was closed")]

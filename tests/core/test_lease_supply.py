@@ -342,18 +342,18 @@ def test_oversized_call_runs_on_local_lease() -> None:
     assert calling.jobs(BOB) == []
 
 
-def test_oversized_call_fails_immediately_if_no_lease_can_run_it() -> None:
+def test_oversized_call_for_older_nodes_fails_if_no_lease_can_run_it() -> None:
     calling = Leased(near=())
     calling.add(LARGE)
     assert "max_message_bytes" in calling.pop_ended()[0].reason
     calling = Leased()
     calling.add(LARGE, function=ONCE)
-    calling.add(LARGE, function=GPU)
-    assert ["max_message_bytes" in ended.reason for ended in calling.pop_ended()] == [True, True]
+    calling.grant(ANN, 1)
+    assert ["max_message_bytes" in ended.reason for ended in calling.pop_ended()] == [True]
 
 
 @pytest.mark.parametrize("end", ["waits", "runs", "no door"])
-def test_oversized_call_fails_when_last_local_node_is_gone(end: str) -> None:
+def test_oversized_call_for_older_nodes_fails_when_last_local_node_is_gone(end: str) -> None:
     calling = Leased(ANN, BOB)
     if end == "runs":
         calling.lease(LARGE)
@@ -366,7 +366,7 @@ def test_oversized_call_fails_when_last_local_node_is_gone(end: str) -> None:
     else:
         calling.meet(BOB)
     (ended,) = calling.pop_ended()
-    assert "no node of this host is left" in ended.reason
+    assert "too old" in ended.reason
     calling.flush()
     assert (calling.caller.is_idle, calling.caller.unserved) == (True, {})
 

@@ -26,7 +26,7 @@ def test_call_from_other_python_version_is_rejected_only_if_it_has_byte_code(mon
     def outcome(function: Callable[[int], int]) -> tuple[bool, object]:
         with monkeypatch.context() as other:
             other.setattr(python_version, "PYTHON", "3.9")
-            _, code = calls.dump_function(function)
+            _, code, _ = calls.dump_function(function)
         (found,) = calls.load_results(calls.Callee(code).run([calls.dump_arguments((-1,))]))
         return found
 

@@ -44,8 +44,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 def made(function: Callable[..., object], *rows: tuple[object, ...], **keywords: object) -> list[tuple[bool, Any]]:
     """What comes of calling the function with each row of arguments, as a client hears of it."""
-    _, code = dump_function(function)
-    results = Callee(code).run([dump_arguments(row, keywords) for row in rows])
+    _, code, data = dump_function(function)
+    results = Callee(code, data=data and data.value).run([dump_arguments(row, keywords) for row in rows])
     return list(load_results(unpack_flat(pack_flat(results))))
 
 

@@ -17,9 +17,9 @@ numpy = pytest.importorskip("numpy")
 LARGE = 4 * LARGE_BYTES
 
 
-def file_of(data: object) -> object:
-    """What a call is sent with."""
-    return data.file if isinstance(data, BorrowedValue) else data
+def files_of(calls: list[Any]) -> set[object]:
+    """What these calls are sent with."""
+    return {file for data in calls for file in (data.files if isinstance(data, BorrowedValue) else [data])}
 
 
 def arguments(data: Any) -> Any:
@@ -44,7 +44,7 @@ def test_argument_shared_by_calls_uses_one_memory_file(value: object, is_kept: b
     others = [numpy.full(LARGE_BYTES // 8, number) for number in range(3)]
     calls = [dump_arguments((given, number)) for number in range(3)]
     calls += [dump_arguments((given, other)) for other in others]
-    assert len({id(file_of(call)) for call in calls}) == 1
+    assert len(files_of(calls)) == 1
     for call, last in zip(calls, [0, 1, 2, *others], strict=True):
         for data in (call, call if isinstance(call, bytes) else call.flatten()):
             first, second = arguments(data)
@@ -64,18 +64,25 @@ def test_argument_mutated_between_calls_is_sent_again() -> None:
 def test_call_mutating_shared_argument_changes_only_its_copy() -> None:
     value = numpy.zeros(LARGE)
     calls = [dump_arguments((value,)) for _ in range(2)]
-    _, code = dump_function(lambda array: array.__iadd__(1)[0])
+    _, code, _ = dump_function(lambda array: array.__iadd__(1)[0])
     callee = Callee(code)
     assert [list(load_results(callee.run([call]))) for call in calls] == [[(True, 1.0)]] * 2
     assert value[0] == 0
 
 
-def test_repeated_pair_of_arguments_shares_one_file() -> None:
+def test_equal_arrays_of_one_call_stay_two_arrays() -> None:
+    one, two = numpy.zeros(LARGE), numpy.zeros(LARGE)
+    calls = [dump_arguments((one,)), dump_arguments((one, two))]
+    first, second = arguments(calls[1])
+    first += 1
+    assert not second.any()
+
+
+def test_each_array_of_a_repeated_pair_is_in_one_file() -> None:
     one, two = numpy.zeros(LARGE), numpy.ones(LARGE)
     first = dump_arguments((one,))
     calls = [dump_arguments((one, two)) for _ in range(9)]
-    assert len([call for call in calls if isinstance(call, MemoryFile)]) <= 1
-    assert len({id(file_of(call)) for call in calls[2:]}) == 1
+    assert len(files_of([first, *calls])) == 2
     assert all((arguments(call)[1] == 1).all() for call in [*calls, dump_arguments((one, two))])
     assert (arguments(first)[0] == 0).all()
 

@@ -94,7 +94,7 @@ def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
     result = buffers.load(moving, is_own=True)
     unchanged = buffers.dump_shared((result, 1))
     assert isinstance(unchanged, BorrowedValue)
-    assert unchanged.file is moving
+    assert unchanged.files == [moving]
     result[77] = 5
     assert buffers.load(unchanged)[0][77] == 1
     assert buffers.load(buffers.dump_shared((result, 1)))[0][77] == 5

@@ -64,7 +64,7 @@ def test_generator_use_count_is_kept_while_generator_lives(make: Make) -> None:
 
 def test_script_level_generator_gives_each_task_its_own_stream(make: Make) -> None:
     source = make(1)
-    code = pickler.dump_function(lambda: draw(source))[0]
+    code = b"".join(pickler.dump_function(lambda: draw(source), 2**30)[0])
 
     def drawn(name: str) -> Any:
         random_streams.begin(name)

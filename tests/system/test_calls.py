@@ -159,15 +159,14 @@ def test_a_call_that_forks_has_one_result(client: Client) -> None:
 # --- sizes ---
 
 
-def test_argument_over_message_limit_fails_its_call_but_such_result_is_returned(client: Client) -> None:
+def test_argument_and_result_may_exceed_message_limit(client: Client) -> None:
     sizes = [10, 66 * 1024 * 1024, 20]
     through_the_mesh = client.options(timeout_s=60.0)
     small, large, other = through_the_mesh.map(bytes, sizes)
     argument = through_the_mesh.submit(len, bytes(66 * 1024 * 1024))
     assert (len(small.result(PATIENCE_S)), len(other.result(PATIENCE_S))) == (10, 20)
     assert large.result(PATIENCE_S) == bytes(sizes[1])
-    with pytest.raises(CallFailed, match="max_message_bytes"):
-        argument.result(PATIENCE_S)
+    assert argument.result(PATIENCE_S) == sizes[1]
 
 
 def test_results_exceeding_message_limit_in_total_are_returned(client: Client) -> None:

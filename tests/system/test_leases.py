@@ -297,5 +297,4 @@ def test_calls_fall_back_to_mesh_if_local_socket_is_unreachable(client: Client) 
     fed = fed_count(client)
     assert client.gather(client.map(squared, range(200))) == [number * number for number in range(200)]
     assert fed_count(client) == fed
-    with pytest.raises(CallFailed, match="max_message_bytes"):
-        client.submit(len, bytes(70 * 1024 * 1024)).result(PATIENCE_S)
+    assert client.submit(len, bytes(70 * 1024 * 1024)).result(PATIENCE_S) == 70 * 1024 * 1024

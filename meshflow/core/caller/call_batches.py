@@ -9,8 +9,9 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 """
 
 from collections import deque
-from typing import Protocol
+from typing import Any, Protocol
 
+from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import Struct, field
 
@@ -49,8 +50,8 @@ class Function(Struct):
     """Calls with a larger number are sent first."""
     timeout_s: float | None = None
     """A call that takes longer fails. None: no limit."""
-    is_local: bool = False
-    """Whether its arguments are too large for a message, so that only processes of this host can run the call."""
+    is_large: bool = False
+    """Whether it is too large for a message, in which older nodes of other hosts would have to get it."""
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
     profile: bytes = b""
@@ -59,6 +60,19 @@ class Function(Struct):
     """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
     needs: str = ""
     """What each call needs (`protocol/resources.py`); empty: one slot."""
+    inputs: str = ""
+    """A digest of the results on nodes that it takes. So each place in the line stands for known inputs."""
+    is_remake: bool = False
+    """Whether it makes a lost result again. This stays on its node, whatever its size."""
+    home: NodeId = NO_NODE
+    """The node on which it runs best."""
+    home_bytes: int = 0
+    """How much of its inputs is there."""
+
+    @property
+    def has_references(self) -> bool:
+        """Whether only a node with references can make its calls, and no lease."""
+        return bool(self.inputs) or self.is_remake
 
     @property
     def rank(self) -> int:
@@ -69,7 +83,7 @@ class Function(Struct):
     @property
     def is_alone(self) -> bool:
         """Whether each call is sent separately."""
-        return self.timeout_s is not None or self.at_most_once or bool(self.needs)
+        return self.timeout_s is not None or self.at_most_once or bool(self.needs) or self.has_references
 
     @property
     def avoids_guests(self) -> bool:
@@ -86,22 +100,19 @@ class LargeArguments(Protocol):
     def flatten(self) -> bytes:
         """All of them as bytes."""
 
-    def shared(self) -> "tuple[SharedFile, bytes] | None":
-        """The file that other calls also use, and the data outside of it; None: there is no such file."""
 
-
-class SharedFile(Protocol):
-    """A file that contains most of the arguments of several calls; `MemoryFile` is one."""
+class LargeCode(Protocol):
+    """A function with large data; `meshflow.packing.calls.CodeData` is one."""
 
     @property
-    def name(self) -> str:
-        """A name for its content, which is the same on every host."""
+    def value(self) -> Any:
+        """The function, in the form of arguments."""
 
     def __len__(self) -> int:
         """The total number of bytes."""
 
-    def flatten(self) -> bytes:
-        """The whole content."""
+    def whole_code(self, code: bytes) -> bytes:
+        """The code with the function in it."""
 
 
 Arguments = bytes | LargeArguments
@@ -127,6 +138,13 @@ class Call(Struct, frozen=False, eq=False):
     """The number of the batch with which it was sent last; 0: it waits, possibly again."""
     raise_count: int = 0
     """How often it has got more memory."""
+    code_data: LargeCode | None = None
+    inputs: tuple[Any, ...] = ()
+    """The results on nodes that it takes (`session/connection/references.py`)."""
+    sent_files: object = None
+    """The files from which nodes fetch its arguments. The core does not use them."""
+    is_wanted: bool = False
+    """Whether the program has asked for its result. Any thread may set this."""
 
 
 class CallQueue(Struct, frozen=False):

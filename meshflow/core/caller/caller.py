@@ -4,13 +4,13 @@ For its calls, a client is like the owner of a dag run: nodes grant it credit, i
 results. There is no log, because the calls end with the client.
 
 Invariants:
-1. Every added call ends exactly once in `ended`, unless it was cancelled.
+1. Every added call appears exactly once in `ended` or `lacking`, unless it was cancelled.
 2. A call is with one node at a time, as far as the client knows. If this node is gone, the call is made again, unless
    it must be made only once.
 3. If a task process died during a batch, the calls of this batch are sent one by one. So only the call that ends
    processes fails.
-4. No message exceeds `max_message_bytes`. A larger call can only run in processes on the same host, or fails. A
-   larger result stays on its node until the shell has fetched it.
+4. No message exceeds `max_message_bytes`. Large arguments and results are blobs, which nodes fetch as those of tasks.
+   Older nodes get a call as a whole; if it is too large for that, and no other node serves its queue, it fails.
 """
 
 import math
@@ -21,8 +21,8 @@ from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
-from meshflow.core.caller.outcomes import CallResults, LargeResult, no_local_node_error, too_large_error
-from meshflow.core.caller.shared_files import SINCE_BUILD, serialize_batch
+from meshflow.core.caller.outcomes import CallResults, HeldValue, old_nodes_error, too_large_error
+from meshflow.core.caller.serialized_batch import REFERENCES_BUILD, SerializedBatch, Serializer, serialize_whole
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
@@ -31,10 +31,10 @@ from meshflow.core.run.needs import MAX_RAISES, memory_advice, with_more_memory
 from meshflow.core.run.old_nodes import for_calls
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.blob_messages import BlobsDone
+from meshflow.protocol.blob_messages import BlobsDone, BlobsNeeded
 from meshflow.protocol.client_messages import OpenCalls
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.jobs import BatchJob, Job, LeaseJob
+from meshflow.protocol.jobs import BatchJob, Input, Job, LeaseJob
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import (
     Booked,
@@ -70,16 +70,30 @@ _FIRST_REPORT_S = 0.03
 
 _MOST_REPORTED = 50
 
+_BLOB_BYTES = 128
+"""The most that the name of a blob takes in a message."""
+
+_INLINE_BYTES, _WANTED_BYTES = 64 * 1024, 512 * 1024
+"""A larger result stays on its node; the second limit is for those that the program has asked for."""
+
 
 class Caller:
     """The calls of the client `me`. `address` is the address to which processes on its host connect. `control` contains
-    the functions for calls that were sent to them."""
+    the functions for calls that were sent to them. `serialize` is for nodes that fetch blobs."""
 
-    def __init__(self, me: NodeId, settings: CallerSettings, address: str, control: LeaseControl) -> None:
+    def __init__(
+        self,
+        me: NodeId,
+        settings: CallerSettings,
+        address: str,
+        control: LeaseControl,
+        serialize: Serializer = serialize_whole,
+    ) -> None:
         self.ended: list[CallResults] = []
         """Results for the shell, which removes them."""
-        self.to_fetch: list[LargeResult] = []
-        """Large results for the shell, which removes them, and calls `fetched` for each."""
+        self.lacking: list[tuple[tuple[Call, ...], bytes, tuple[str, ...]]] = []
+        """Calls that a node has returned, their code, and the keys of the blobs that it could not get. The shell
+        removes them, and may add them again."""
         self.printed: list[WriteOutput] = []
         """Output of calls for the shell, which removes it."""
         self._run: RunId = calls_of(me)
@@ -91,7 +105,7 @@ class Caller:
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
         self._leases = self.lease_supply.leases
         self._batches: dict[int, tuple[Call, ...]] = {}
-        self._fetching: dict[str, LargeResult] = {}
+        self._serialize = serialize
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
         self._asked_at = -math.inf
@@ -100,14 +114,12 @@ class Caller:
         self._reports_to: NodeId | None = None
         """The node that shows the open calls; None: none does."""
         self._members: Sequence[Member] = ()
-        self._sharing: dict[NodeId, None] = {}
-        """Nodes that store the common arguments of several calls."""
         self._room_bytes = settings.max_message_bytes - MARGIN_BYTES
 
     @property
     def is_idle(self) -> bool:
         """Whether no call is waiting, and no node has any."""
-        return self._waiting.is_empty and not self._batches and not len(self._leases) and not self._fetching
+        return self._waiting.is_empty and not self._batches and not len(self._leases)
 
     @property
     def counts(self) -> tuple[int, int]:
@@ -131,38 +143,40 @@ class Caller:
 
     # --- what the client wants ---
 
-    def add(self, calls: Sequence[Call], code: bytes) -> None:
-        """Send these calls, which all belong to one function. `code` is the pickled function."""
-        if all(len(each.calls) <= 1 for each in self.ended):  # Otherwise a batch may still be cut short.
+    def add(self, calls: Sequence[Call], code: bytes, *, may_forget: bool = True) -> None:
+        """Send these calls, which all belong to one function. `code` is the pickled function. `may_forget`: the shell
+        has handled all results that it has removed."""
+        if may_forget and all(len(each.calls) <= 1 for each in self.ended):  # Otherwise a batch may still be cut short.
             self._waiting.forget_idle()
-        function = calls[0].function
-        room_bytes = self._room_bytes - len(code)
+        room_bytes = self._room_bytes - len(code) - len(calls[0].code_data or b"")
         large = [call for call in calls if len(call.data) > room_bytes]
-        if large and self._waiting.may_be_large(function):
-            self._waiting.add(large, code, are_large=True)
-        else:
-            self.ended += [too_large_error(call, code, room_bytes) for call in large]
-        fitting = [call for call in calls if len(call.data) <= room_bytes] if large else calls
-        if fitting:
+        if fitting := [call for call in calls if len(call.data) <= room_bytes] if large else calls:
             self._waiting.add(fitting, code)
+        if large:
+            function = replace(large[0].function, is_large=True)
+            for call in large:
+                call.function = function
+            self._waiting.add(large, code)
+        if large or calls[0].function.has_references:
+            self.ended += map(old_nodes_error, self._waiting.take_unservable())
+
+    def open_calls(self) -> list[Call]:
+        """All calls that wait, or that nodes have."""
+        return [*self._out_calls(), *self._waiting.calls()]
+
+    def keep_alive(self) -> list[Effect]:
+        """Show the nodes that the client is still there, so that they keep its blobs."""
+        return [Send(node, ReportsAck(self._run, seen + 1)) for node, seen in self._seen.items()]
+
+    def has_references(self, node: NodeId) -> bool:
+        """Whether a node fetches the blobs of calls."""
+        return self._dispatcher.build(node) >= REFERENCES_BUILD
 
     def cut_short(self, calls: Sequence[Call], done_count: int) -> None:
         """Only the first calls of a batch were performed, at least one. The others are sent again as if they had
         waited."""
         self._waiting.line(calls[0].function).note_truncation(done_count)
         self._waiting.requeue(calls[done_count:])
-
-    def fetched(self, fetch: LargeResult, results: Sequence[object], problem: str = "") -> list[Effect]:
-        """The shell has these results. If there are none, the calls fail with the `problem`; without one, the value is
-        lost."""
-        if self._fetching.pop(fetch.value.blob, None) is None:
-            return []
-        self._waiting.line(fetch.calls[0].function).out_count -= 1
-        if results or problem:
-            self.ended.append(CallResults(fetch.calls, results=tuple(results), reason=problem))
-        else:
-            self._lose(fetch.calls, "its result was lost with its node")
-        return [Send(fetch.value.holder, BlobsDone(self._run, (fetch.value.blob,)))]
 
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
         """Remove waiting calls, and end running ones that were sent separately; they do not appear in `ended`. A
@@ -240,7 +254,7 @@ class Caller:
         """Make a call again with more memory, if that is possible."""
         function, peak_bytes = call.function, report.usage.peak_bytes if report.usage else 0
         more = with_more_memory(function.needs, peak_bytes, self._dispatcher.with_needs.totals(function.queue))
-        if not more or function.at_most_once or function.is_local or call.raise_count == MAX_RAISES:
+        if not more or function.at_most_once or call.raise_count == MAX_RAISES:
             self.ended.append(CallResults((call,), reason=f"{report.reason}; {memory_advice(more)}"))
         elif not call.is_cancelled:
             call.function, call.batch, call.raise_count = replace(function, needs=more), 0, call.raise_count + 1
@@ -252,13 +266,12 @@ class Caller:
         """Update the living members. Calls on former members are sent again."""
         alive = {member.id: None for member in members}
         self._members, guests = members, self._dispatcher.guests
-        self._sharing = {member.id: None for member in members if member.build >= SINCE_BUILD}
         self._waiting.set_members(for_calls(members), self.lease_supply.is_local)
         for node in self._active.nodes:
             if node not in alive:
                 for number, _ in self._active.at(node):
                     self._lose(self._take(number), "its node is gone", is_guest=node in guests)
-        self.ended += [no_local_node_error(call) for call in self._waiting.take_unservable()]
+        self.ended += map(old_nodes_error, self._waiting.take_unservable())
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
 
@@ -291,10 +304,14 @@ class Caller:
         seen = max(self._seen[sender], message.acknowledged - 1)
         if message.first > seen + 1:
             return []
+        effects: list[Effect] = []
         for report in message.reports[max(0, seen + 1 - message.first) :]:
             match report:
-                case Finished():
-                    self._finished(sender, report)
+                case Finished(attempt=attempt, value=value):
+                    if self._active.is_current(attempt, sender):
+                        self._finished(sender, report)
+                    elif value.blob:
+                        effects.append(Send(sender, BlobsDone(self._run, (value.blob,))))
                 case Output(chunk=chunk):
                     self.printed.append(chunk)
                 case Returned(attempt=attempt, lacks_code=lacks_code, started_count=started_count):
@@ -306,29 +323,24 @@ class Caller:
                         calls = self._batches[attempt.task]
                         self._batches[attempt.task] = calls[:started_count]
                         self._waiting.requeue(calls[started_count:])
+                    elif report.lacks and (calls := self._take(attempt.task)):
+                        self.lacking.append((calls, self._waiting.line(calls[0].function).code, report.lacks))
                     else:
                         self._waiting.requeue(self._take(attempt.task))
         self._seen[sender] = seen = max(seen, message.first + len(message.reports) - 1)
         self._active.note_contact(sender, now)
-        return [Send(sender, ReportsAck(self._run, seen + 1))]
+        return [Send(sender, ReportsAck(self._run, seen + 1)), *effects]
 
     def _finished(self, sender: NodeId, report: Finished) -> None:
-        if not self._active.is_current(report.attempt, sender):
-            return
         if report.attempt.task in self._leases:
             self._lease_ended(sender, report)
             return
         calls = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
-            self._waiting.line(calls[0].function).note_duration(
-                max(0.0, report.ended_at - report.started_at), len(calls)
-            )
-            if report.value.blob:
-                fetch = self._fetching[report.value.blob] = LargeResult(calls, report.value)
-                self.to_fetch.append(fetch)
-                self._waiting.line(calls[0].function).out_count += 1
-            else:
-                self.ended.append(CallResults(calls, report.value.inline))
+            line, work_s = self._waiting.line(calls[0].function), max(0.0, report.ended_at - report.started_at)
+            line.note_duration(work_s, len(calls))
+            held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
+            self.ended.append(CallResults(calls, report.value.inline, held=held))
         else:
             self._fail(calls, report)
 
@@ -350,15 +362,15 @@ class Caller:
     def close(self) -> list[Effect]:
         """The client leaves: nodes end its calls and forget it. All open calls end now."""
         out = [call for number in (*self._batches, *self._leases) for call in self._take(number)]
-        out += [call for fetch in self._fetching.values() for call in fetch.calls]
-        fetching, self._fetching = self._fetching, {}
+        out += [call for calls, _, _ in self.lacking for call in calls]
+        self.lacking.clear()
         left = tuple(call for call in (*out, *self._waiting.take_all()) if not call.is_cancelled)
         if left:
             self.ended.append(CallResults(left, reason="its client was closed"))
         farewells: list[Effect] = [Send(node, Offer({}, is_caller=True)) for node in self._seen]
         farewells += self._end_reports()
         self._seen.clear()
-        return [*(Send(fetch.value.holder, BlobsDone(self._run, ())) for fetch in fetching.values()), *farewells]
+        return farewells
 
     # --- moving on ---
 
@@ -398,16 +410,21 @@ class Caller:
         to, self._reports_to = self._reports_to, None
         return [] if to is None else [Send(to, ReportsAck(self._run, 0, ()))]
 
+    def _out_calls(self) -> list[Call]:
+        return [*self._leases.open_calls(), *(call for calls in self._batches.values() for call in calls)]
+
     def _open_calls(self) -> tuple[OpenCalls, ...]:
-        out = [*self._leases.open_calls(), *(call for calls in self._batches.values() for call in calls)]
-        sent, waiting = Counter(self._kind(call.function) for call in out), Counter[tuple[str, str, str, bool]]()
+        sent, waiting = (
+            Counter(self._kind(call.function) for call in self._out_calls()),
+            Counter[tuple[str, str, str]](),
+        )
         for function, count in self._waiting.counts().items():
             waiting[self._kind(function)] += count
         most = (sent + waiting).most_common(_MOST_REPORTED)
-        return tuple([OpenCalls(self._run, *key[:2], sent[key], waiting[key], *key[2:]) for key, _ in most])
+        return tuple([OpenCalls(self._run, *key[:2], sent[key], waiting[key], key[2]) for key, _ in most])
 
-    def _kind(self, function: Function) -> tuple[str, str, str, bool]:
-        return function.name, self._waiting.queue_of(function), function.needs, function.is_local
+    def _kind(self, function: Function) -> tuple[str, str, str]:
+        return function.name, self._waiting.queue_of(function), function.needs
 
     def _dispatch(self, now: float) -> list[Effect]:
         """Send calls to nodes, and tell them how many calls wait."""
@@ -419,6 +436,9 @@ class Caller:
                 break
             for grant in grants:
                 effects += self._send_jobs(grant.to, grant.jobs, grant.backlog, now)
+        for to, call in self._waiting.upcoming():
+            if values := [each.reference.sent_to(to) for each in call.inputs if to not in each.reference.nodes]:
+                effects.append(Send(to, BlobsNeeded(self._run, tuple(values))))
         for to, queues in self._dispatcher.offers(now):
             if to in self._seen or any(queues.values()):  # after a goodbye, a node needs no message that no calls wait
                 self._seen.setdefault(to, 0)
@@ -455,7 +475,8 @@ class Caller:
                 )
                 continue
             calls = tuple(calls_queue.take(self._waiting.slots.get(queue, 0)))
-            if not calls:
+            packed = self._pack(calls, calls_queue.code, to) if calls else None
+            if packed is None:
                 if not function.needs:
                     self._dispatcher.refund(to)
                 continue
@@ -464,9 +485,7 @@ class Caller:
             self._batches[number] = calls
             calls_queue.out_count += 1
             self._active.put(attempt, to, now)
-            sent = serialize_batch(calls_queue.code, calls, self._room_bytes if to in self._sharing else 0)
-            new_codes = {digest: sent.code() for digest in self._dispatcher.codes_to_send(to, (sent.digest,))}
-            more_bytes = sum(map(len, sent.arguments)) + sum(map(len, new_codes.values()))
+            sent, new_codes, more_bytes = packed
             if jobs and size_bytes + more_bytes > _MAX_WORK_BYTES:
                 messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
                 jobs, codes, size_bytes = [], {}, 0
@@ -479,15 +498,45 @@ class Caller:
                     queue=queue,
                     profile=profile,
                     needs=function.needs,
-                    payload=sent.digest,
+                    payload=function.digest,
                     calls=sent.arguments,
                     timeout_s=function.timeout_s,
                     is_fetched=True,
+                    inputs=tuple([Input("", None, blob) for blob in sent.blobs]),
+                    max_inline_bytes=1
+                    if function.is_remake
+                    else _WANTED_BYTES
+                    if calls[0].is_wanted
+                    else _INLINE_BYTES,
+                    code_data=sent.code_data,
                 )
             )
         if jobs:
             messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
         return messages
+
+    def _pack(
+        self, calls: tuple[Call, ...], code: bytes, to: NodeId
+    ) -> tuple[SerializedBatch, dict[str, bytes], int] | None:
+        """The calls for a node, the code that it lacks, and the size of both. None: they have failed, or wait again."""
+        function, data, is_old = calls[0].function, calls[0].code_data, not self.has_references(to)
+        if is_old and (function.is_large or function.has_references):
+            self.ended += map(old_nodes_error, calls)
+            return None
+        try:
+            sent = (serialize_whole if is_old else self._serialize)(calls, to)
+            digests = self._dispatcher.codes_to_send(to, (function.digest,))
+            codes = {digest: data.whole_code(code) if is_old and data else code for digest in digests}
+        except OSError as problem:
+            self._dispatcher.forget_codes(to)
+            self._lose(calls, f"it could not be sent ({problem})")
+            return None
+        size_bytes = sum(map(len, (*sent.arguments, sent.code_data, *codes.values()))) + _BLOB_BYTES * len(sent.blobs)
+        if size_bytes > self._room_bytes + MARGIN_BYTES // 2:
+            self._dispatcher.forget_codes(to)
+            self.ended += [too_large_error(call, size_bytes, self._room_bytes) for call in calls]
+            return None
+        return sent, codes, size_bytes
 
     # --- inside ---
 

@@ -248,6 +248,10 @@ class Leases:
             lease.is_ending = True
         return [lease.number for lease in idle]
 
+    def node_of(self, number: int) -> NodeId:
+        """The node of a lease."""
+        return self._leases[number].node
+
     def is_open(self, number: int) -> bool:
         """Whether a lease gets further calls."""
         return self._leases[number].is_open

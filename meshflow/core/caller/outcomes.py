@@ -17,30 +17,33 @@ class CallResults(Struct):
     """The results from a lease, which are here instead of in `value`."""
     reason: str = ""
     """The reason why there are no results."""
+    held: "HeldValue | None" = None
+    """The result after those in `value`."""
 
 
-class LargeResult(Struct):
-    """The results of some calls, of which the last one is too large for a message, and must be fetched."""
+class HeldValue(Struct):
+    """A large result that stays on its node."""
 
-    calls: tuple[Call, ...]
     value: Value
-    """Its blob is the last result, and the earlier ones are inline."""
+    code: bytes
+    """That of its call, with which it can be made again."""
+    work_s: float
 
 
-def too_large_error(call: Call, code: bytes, room_bytes: int) -> CallResults:
-    """The error for a call that is too large for a message; `room_bytes` is the limit for its arguments."""
+def too_large_error(call: Call, size_bytes: int, room_bytes: int) -> CallResults:
+    """The error for a call of this size that would have to fit into a message."""
     return CallResults(
         (call,),
-        reason=f"its arguments take {len(call.data)} bytes and its code {len(code)}; together they may take "
-        f"{room_bytes + len(code)} (limits.max_message_bytes is {MARGIN_BYTES} more); hand over the path of a file, or "
-        "raise the limit on all nodes and here",
+        reason=f"it takes {size_bytes} bytes, and a message may have {room_bytes} (limits.max_message_bytes is "
+        f"{MARGIN_BYTES} more); raise the limit on all nodes and here",
     )
 
 
-def no_local_node_error(call: Call) -> CallResults:
-    """The error for a call that only nodes of this host could run, if none of them is left."""
-    return CallResults(
-        (call,),
-        reason=f"its arguments take {len(call.data)} bytes, too much for a message to another host "
-        "(limits.max_message_bytes), and no node of this host is left that could make it",
+def old_nodes_error(call: Call) -> CallResults:
+    """The error for a call that older nodes cannot make."""
+    why = (
+        "it is too large for a message (limits.max_message_bytes)"
+        if call.function.is_large
+        else "it needs a result that is on a node"
     )
+    return CallResults((call,), reason=f"{why}, and the nodes of its queue are too old for that; upgrade them")

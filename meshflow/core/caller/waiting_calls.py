@@ -1,7 +1,7 @@
 """The waiting calls of a client, by function, and their places in the line for credit.
 
-A place stands for a batch whose size is decided only when it is its turn. Calls whose arguments are too large for a
-message wait in a separate queue, which for this client only nodes on the same host serve.
+A place stands for a batch whose size is decided only when it is its turn. While the mesh has nodes without
+references, calls that these cannot make wait in a separate queue.
 
 Invariants:
 1. A function has as many places as its calls form batches, minus those that leases will take, within the limits of the
@@ -14,9 +14,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
+from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import Dispatcher, permanent
 from meshflow.core.dispatch.queue import Waiting
-from meshflow.ids import RunId
+from meshflow.core.dispatch.run_queue import PLANNED
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import replace
 
@@ -27,7 +29,7 @@ each call has as many functions as calls."""
 _MAX_IDLE_BYTES = 1024 * 1024
 """The same limit for the code of these functions, which includes the data in their closures."""
 
-_LOCAL = " of this host"
+_LATER = " (on upgraded nodes)"
 
 
 class WaitingCalls:
@@ -52,6 +54,8 @@ class WaitingCalls:
         self._idle_counts: Mapping[str, int] = {}
         """The number of idle leases at the last `update_places`, by queue."""
         self._last_number = 0
+        self._is_mixed = False
+        """Whether a node is older than `REFERENCES_BUILD`."""
 
     @property
     def is_empty(self) -> bool:
@@ -88,25 +92,19 @@ class WaitingCalls:
         return permanent(function.queue) if is_permanent else function.queue
 
     def _place_queue(self, function: Function) -> str:
-        return function.queue + _LOCAL if function.is_local else self.queue_of(function)
+        if self._is_mixed and (function.is_large or function.has_references):
+            function = replace(function, queue=function.queue + _LATER)
+        return self.queue_of(function)
 
     def line(self, function: Function) -> CallQueue:
         """The line of a function with waiting or running calls."""
         return self._lines[function]
 
-    def may_be_large(self, function: Function) -> bool:
-        """Whether a node of this host would perform calls that are too large for a message."""
-        return not function.is_alone and function.queue + _LOCAL in self.slots
-
     # --- what waits ---
 
-    def add(self, calls: Sequence[Call], code: bytes, *, are_large: bool = False) -> None:
-        """Add calls of one function. `are_large`: they are too large for a message."""
+    def add(self, calls: Sequence[Call], code: bytes) -> None:
+        """Add calls of one function."""
         function = calls[0].function
-        if are_large:
-            function = replace(function, is_local=True)
-            for call in calls:
-                call.function = function
         self._open(function, code).waiting.extend(calls)
         self._touch(function)
 
@@ -139,20 +137,24 @@ class WaitingCalls:
             line.waiting.extend(left)
             self._touch(line.function)
 
+    def calls(self) -> list[Call]:
+        """All waiting calls."""
+        return [call for line in self._lines.values() for call in line.waiting]
+
     def take_all(self) -> list[Call]:
         """Remove and return all waiting calls."""
-        calls = [call for line in self._lines.values() for call in line.waiting]
+        calls = self.calls()
         for line in self._lines.values():
             line.waiting.clear()
             self._touch(line.function)
         return calls
 
     def take_unservable(self) -> list[Call]:
-        """Remove and return the calls that only a node of this host could perform, if there is no such node any
-        more."""
+        """Remove and return the calls whose queue has only nodes that are too old for them."""
         unservable: list[Call] = []
-        for line in self._lines.values():
-            if line.function.is_local and self._place_queue(line.function) not in self.slots and line.waiting:
+        for line in self._lines.values() if self._is_mixed else ():
+            is_served = self._place_queue(line.function) in self.slots
+            if line.waiting and not is_served and self.queue_of(line.function) in self.slots:
                 unservable += line.waiting
                 line.waiting.clear()
                 self._touch(line.function)
@@ -186,7 +188,9 @@ class WaitingCalls:
 
     def set_members(self, members: Sequence[Member], is_local: Callable[[Member], bool]) -> None:
         """Update the living members, and those of them on this host."""
-        members = [_with_local_queues(member) if is_local(member) else member for member in members]
+        was_mixed, self._is_mixed = self._is_mixed, any(map(_is_old, members))
+        if self._is_mixed:  # The processes of older nodes on this host map large arguments.
+            members = [_with_later_queues(each) if is_local(each) or not _is_old(each) else each for each in members]
         slots: dict[str, int] = {}
         for member in members:
             queues = member.queues if member.is_guest else (*member.queues, *map(permanent, member.queues))
@@ -196,8 +200,8 @@ class WaitingCalls:
         self.slots = slots
         expected_guests = self._dispatcher.expects_guests
         self._dispatcher.set_members(members)
-        if self._dispatcher.expects_guests != expected_guests:
-            for line in [line for line in self._lines.values() if line.places and line.function.avoids_guests]:
+        if (self._dispatcher.expects_guests, self._is_mixed) != (expected_guests, was_mixed):
+            for line in [line for line in self._lines.values() if line.places]:
                 self._set_places(line, 0)
                 self._touch(line.function)
 
@@ -250,6 +254,11 @@ class WaitingCalls:
         self._touched[line.function] = None
         return line
 
+    def upcoming(self) -> list[tuple[NodeId, Call]]:
+        """The calls with large inputs that nodes will probably get next."""
+        lines = [(node, self._places[place.task]) for node, place in self._dispatcher.upcoming()]
+        return [(node, line.waiting[0]) for node, line in lines if line.waiting]
+
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
         queue = self._place_queue(function)
@@ -257,11 +266,11 @@ class WaitingCalls:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
-            if function.needs:
-                place = queue, function.priority
-                self._dispatcher.push_tasks(self._run, (self._last_number,), *place, needs=function.needs)
-            else:
-                self._dispatcher.push([Waiting(self._run, self._last_number)], queue, function.rank)
+            place = queue, function.priority if function.needs else function.rank, function.home, function.needs
+            home_bytes = function.home_bytes or (PLANNED if function.home else 0)
+            self._dispatcher.push_tasks(
+                self._run, (self._last_number,), *place, home_bytes=home_bytes, is_first=function.has_references
+            )
         while len(line.places) > count:
             number = line.places.pop()
             del self._places[number]
@@ -332,5 +341,9 @@ class RoundRobin:
         return "" if self._has_one_queue else function.queue
 
 
-def _with_local_queues(member: Member) -> Member:
-    return replace(member, queues=(*member.queues, *(queue + _LOCAL for queue in member.queues)))
+def _is_old(member: Member) -> bool:
+    return member.build < REFERENCES_BUILD and not member.is_keeper
+
+
+def _with_later_queues(member: Member) -> Member:
+    return replace(member, queues=(*member.queues, *(queue + _LATER for queue in member.queues)))

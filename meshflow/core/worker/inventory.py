@@ -8,23 +8,30 @@ Invariants:
    run has ended.
 2. This message may be lost. So every `check_s`, the store is asked about the runs whose blobs are here.
 3. Before a node leaves, it saves the blobs that were made here and may still be needed in the store.
+4. Blobs of calls stay as long as their client. It fetches them from a node that is about to leave, which waits for
+   this.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NodeId, RunId, is_calls
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
 from meshflow.protocol.effects import DropBlobs, Effect, SaveBlobs, Send
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.requests import LoadRun
 
+_CLIENT_S = 1.0
+"""Seconds between two checks of a client, which need no store."""
+
 
 class Inventory:
-    """The blobs on one node. `check_s`: seconds between two checks of the record of a run."""
+    """The blobs on one node. `check_s`: seconds between two checks of the record of a run. `has_client` says whether
+    the client of some calls is still there."""
 
-    def __init__(self, asks: PendingAsks, check_s: float) -> None:
+    def __init__(self, asks: PendingAsks, check_s: float, has_client: Callable[[RunId], bool] = bool) -> None:
+        self._has_client = has_client
         self._asks = asks
         self._check_s = check_s
         self._created: dict[RunId, dict[str, float]] = {}
@@ -61,7 +68,7 @@ class Inventory:
 
     def note_fetched(self, run: RunId, now: float) -> None:
         """This node has a copy of a blob of that dag run."""
-        self._check_at[run] = now + self._check_s
+        self._check_at[run] = now + (_CLIENT_S if is_calls(run) else self._check_s)
 
     def _drop(self, run: RunId, keys: Sequence[str]) -> list[Effect]:
         created = self._created.get(run, {})
@@ -91,17 +98,21 @@ class Inventory:
     def flush(self, now: float) -> list[Effect]:
         """Check the runs that are due. If this node is leaving, save its blobs."""
         effects: list[Effect] = []
-        if self.is_leaving:
-            created, self._created = self._created, {}
-            effects += [effect for run, keys in created.items() for effect in self._save(None, run, tuple(keys))]
+        for run in self._to_save():
+            effects += self._save(None, run, tuple(self._created.pop(run)))
         for run in [run for run, at in self._check_at.items() if now >= at]:
-            self._check_at[run] = now + self._check_s
-            if not self._asks.is_pending(OwnerLookup(run)):
+            self._check_at[run] = now + (_CLIENT_S if is_calls(run) else self._check_s)
+            if is_calls(run):
+                effects += [] if self._has_client(run) else self._drop(run, ())
+            elif not self._asks.is_pending(OwnerLookup(run)):
                 effects.append(self._asks.ask(OwnerLookup(run), LoadRun(run)))
         return effects
 
+    def _to_save(self) -> list[RunId]:
+        return [run for run in self._created if not is_calls(run)] if self.is_leaving else []
+
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        if self.is_leaving and self._created:
+        if self._to_save():
             return -math.inf
         return min(self._check_at.values(), default=math.inf)

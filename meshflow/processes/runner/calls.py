@@ -12,13 +12,13 @@ import os
 import socket
 import struct
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from meshflow.core.caller.shared_files import split_code
 from meshflow.core.worker.pace import BYTES_PER_S
-from meshflow.packing.calls import Callee, Data, Result, folder_of, pack_flat, with_current_folder
-from meshflow.pickling.buffers import BorrowedValue, MovingFile, from_remainder, pack, unpack, view_of
+from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_current_folder
+from meshflow.packing.references import ChainedArguments, load_references
+from meshflow.pickling.buffers import from_remainder, pack, unpack
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.records import State
@@ -28,7 +28,14 @@ from meshflow.system.packet_queue import MAX_FILES, is_own
 from meshflow.system.shared_progress import Progress
 
 _MAX_SENT_BYTES = 60 * 1024 * 1024
-"""A larger result is not sent in a message if its client can fetch it."""
+"""A larger result is not sent in a message if its client can fetch it, and names no limit."""
+
+_MAX_DATA_BYTES = 256 * 1024 * 1024
+"""The limit for the large data of functions, beside that of the latest two. It comes again with each of their calls."""
+
+_LATEST = 2
+
+_LENGTH_BYTES = 8
 
 
 _MAX_LEASED_BYTES = 64 * 1024 * 1024
@@ -53,61 +60,94 @@ class Callees:
         self._max_leased_bytes = max_leased_bytes
         self._folder = folder_of(with_current_folder(""))
         """The initial working folder of calls, unless the function has another one."""
-        self._callees: dict[str, Callee | _SharedFileCallee] = {}
+        self._callees: dict[str, Callee] = {}
         self._leased: dict[str, int] = {}
         """The functions that only clients have sent, with the size of their code in bytes."""
+        self._data_codes: dict[str, bytes] = {}
+        """The code of functions with large data."""
+        self._data_bytes: dict[str, int] = {}
+        """The size of the data of those that are loaded. The last used one is at the end."""
+        self._shared: dict[str, tuple[str, MemoryFile]] = {}
+        """What `_split_code` has found: the digest of the function, and the file."""
 
-    def of_node(self, digest: str, code: bytes | None) -> "Callee | _SharedFileCallee":
-        """A function from the node. The first time, the node sends its code, too."""
+    def run_batch(
+        self,
+        job: BatchJob,
+        code: bytes | None,
+        files: Mapping[str, MemoryFile],
+        number: int,
+        cells: "list[int] | memoryview[int]",
+    ) -> Outcome:
+        """Make the calls of a job. The first time, the node sends the code of their function, too. A large result ends
+        the batch, and is in a file.
+
+        Raises:
+            OSError: there is no memory or descriptor for the file.
+        """
+        digest, calls = job.payload, list[Data | ChainedArguments](job.calls)
+        if code is not None and (shared := _split_code(digest, code)):
+            own_digest, code, content = shared
+            self._shared[digest] = own_digest, write_memory_file([content])
+        if digest in self._shared:
+            digest, file = self._shared[digest]
+            calls = [from_remainder(file, each) for each in job.calls]
+        elif files:
+            calls = [load_references(each, files) for each in job.calls]
+        data = load_references(job.code_data, files) if job.code_data else None
+        assert not isinstance(data, ChainedArguments)
         self._leased.pop(digest, None)
-        return self._get(digest, code)
+        max_bytes = job.max_inline_bytes or (_MAX_SENT_BYTES if job.is_fetched else 0)
+        *earlier, last = self._get(digest, code, data).run(calls, number, cells, max_bytes=max_bytes)
+        if not isinstance(last, bytes | MemoryFile) or not 0 < max_bytes < len(last):
+            return Outcome(State.COMPLETED, "", pack_flat([*earlier, last]), None)
+        file = write_memory_file([last]) if isinstance(last, bytes) else last
+        return Outcome(State.COMPLETED, "", file, None, earlier_results=pack_flat(earlier))
 
-    def of_client(self, digest: str, code: bytes | None) -> "Callee | _SharedFileCallee":
+    def of_client(self, digest: str, code: bytes | None, data: Data | None = None) -> Callee:
         """A function from a client. The first time in a lease, the client sends its code, too."""
-        if code is not None and digest not in self._callees:
+        if code is not None and digest not in self:
             self._leased[digest] = len(code)
-        return self._get(digest, code)
+        return self._get(digest, code, data)
 
     def __contains__(self, digest: str) -> bool:
-        return digest in self._callees
+        return digest in self._callees or digest in self._data_codes or digest in self._shared
 
     def begin_lease(self) -> None:
         """From now on, a client may send calls directly. Until the lease ends, it can rely on data that it has sent."""
         while self._leased and sum(self._leased.values()) > self._max_leased_bytes:
             oldest = next(iter(self._leased))
-            del self._leased[oldest], self._callees[oldest]
+            for known in (self._leased, self._callees, self._data_codes, self._data_bytes):
+                known.pop(oldest, None)
 
     def clear(self) -> None:
         """Remove all functions."""
-        self._callees.clear()
-        self._leased.clear()
+        for known in (self._leased, self._callees, self._data_codes, self._data_bytes, self._shared):
+            known.clear()
 
-    def _get(self, digest: str, code: bytes | None) -> "Callee | _SharedFileCallee":
+    def _get(self, digest: str, code: bytes | None, data: Data | None) -> Callee:
+        if data is not None:
+            code = self._data_codes[digest] = code or self._data_codes[digest]
+            self._data_bytes[digest] = self._data_bytes.pop(digest, len(data))
+            while len(self._data_bytes) > _LATEST and sum(self._data_bytes.values()) > _MAX_DATA_BYTES:
+                oldest = next(iter(self._data_bytes))
+                del self._data_bytes[oldest], self._callees[oldest]
         callee = self._callees.get(digest)
         if callee is None:
             assert code is not None, digest
-            if shared := split_code(digest, code):
-                own_digest, own_code, file = shared
-                callee = _SharedFileCallee(self._get(own_digest, own_code), file)
-            else:
-                folder = folder_of(digest)
-                callee = Callee(code, b"" if folder == self._folder else folder)
-            self._callees[digest] = callee
+            folder = folder_of(digest)
+            callee = self._callees[digest] = Callee(code, b"" if folder == self._folder else folder, data)
         return callee
 
 
-def outcome_of_calls(results: Sequence[Result], job: BatchJob) -> Outcome:
-    """All results in one value; or the last one in a file, if it is large. A batch ends after a large result.
-
-    Raises:
-        OSError: there is no memory or descriptor for the file.
-    """
-    *earlier, last = results
-    if not job.is_fetched or not isinstance(last, MemoryFile | BorrowedValue) or len(last) <= _MAX_SENT_BYTES:
-        return Outcome(State.COMPLETED, "", pack_flat(results), None)
-    if not isinstance(last, MovingFile):  # The node needs a file that this process does not use again.
-        last = write_memory_file([view_of(last) if isinstance(last, MemoryFile) else last.flatten()])
-    return Outcome(State.COMPLETED, "", last, None, earlier_results=pack_flat(earlier))
+def _split_code(digest: str, code: bytes) -> tuple[str, bytes, memoryview] | None:
+    """Clients before build 9 send a file that calls share as a part of the code. Returns the digest of the function
+    itself, its code, and the file; None: there is no such file."""
+    name, at, folder = digest.partition("@")
+    name, mark, _ = name.partition("+")
+    if not mark:
+        return None
+    end = _LENGTH_BYTES + int.from_bytes(code[:_LENGTH_BYTES], "big")
+    return f"{name}{at}{folder}", code[_LENGTH_BYTES:end], memoryview(code)[end:]
 
 
 def serve(address: str, lease: int, callees: Callees, restore: Callable[[], None]) -> None:
@@ -124,10 +164,10 @@ def serve(address: str, lease: int, callees: Callees, restore: Callable[[], None
         with jobs, suppress(ConnectionError):
             while (packet := packet_queue.take_packet(jobs)) is not None:
                 number, frame, filenos = packet
-                (digest, code), calls = unpack(frame, filenos)
+                (digest, code, *has_data), calls = unpack(frame, filenos)
                 if code is None and digest not in callees:
                     return  # The code was in a packet that was just taken back. The client makes these calls again.
-                callee = callees.of_client(digest, code)
+                callee = callees.of_client(digest, code, calls.pop(0) if has_data else None)
                 began_at = time.perf_counter()
                 results = callee.run(calls, number, progress.cells, progress.buffer)
                 if os.getpid() != pid:
@@ -137,29 +177,6 @@ def serve(address: str, lease: int, callees: Callees, restore: Callable[[], None
                 packet_queue.send(channel, number, answer, filenos)
                 del calls, results  # Release large values before the next calls.
                 restore()
-
-
-class _SharedFileCallee:
-    """A function whose calls share a file. The file came with the function from another host."""
-
-    def __init__(self, callee: "Callee | _SharedFileCallee", content: memoryview) -> None:
-        self._callee = callee
-        self._content = content
-        self._file: MemoryFile | None = None
-
-    def run(
-        self,
-        calls: Sequence[Data],
-        packet: int = 1,
-        cells: "list[int] | memoryview[int] | None" = None,
-        buffer: memoryview | None = None,
-    ) -> list[Result]:
-        """As `Callee.run`, for calls with data that is not in the file."""
-        if self._file is None:
-            self._file, self._content = write_memory_file([self._content]), memoryview(b"")
-        return self._callee.run(
-            [from_remainder(self._file, data) for data in calls if isinstance(data, bytes)], packet, cells, buffer
-        )
 
 
 def _set_read_timeout(end: socket.socket) -> None:

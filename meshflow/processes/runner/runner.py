@@ -50,7 +50,7 @@ from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.runner import cache_client, calls, exit, grant, termination
 from meshflow.processes.runner.cache_client import Outcome
-from meshflow.processes.runner.calls import Callees, outcome_of_calls
+from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
@@ -267,8 +267,8 @@ class TaskRunner:
             case ChainJob():
                 return self._run_chain(number, job)
             case BatchJob():
-                callee = self._callees.of_node(job.payload, self._codes.pop(job.payload, None))
-                end = self._run_calls(lambda: outcome_of_calls(callee.run(job.calls, number, self._cells), job))
+                code = self._codes.pop(job.payload, None)
+                end = self._run_calls(partial(self._callees.run_batch, job, code, files, number, self._cells))
             case LeaseJob():
                 end = self._run_calls(partial(self._lease, job))
             case _:

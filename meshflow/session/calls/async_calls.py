@@ -11,12 +11,14 @@ Invariants:
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures._base import FINISHED
 from contextlib import aclosing, closing, suppress
+from contextvars import Context
+from functools import partial
 from inspect import isawaitable
-from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import UsageError
@@ -42,6 +44,8 @@ class AsyncFuture(CallStatus, asyncio.Future[T], Generic[T]):
     """As callbacks, but called at once by the code that ends the future."""
     is_observed = False
     """Whether `gather` or another call handles its error, so that asyncio need not warn of it."""
+    is_held = False
+    """Whether it has ended without its result, which its source gets."""
 
     @property
     def call(self) -> Call:
@@ -52,6 +56,42 @@ class AsyncFuture(CallStatus, asyncio.Future[T], Generic[T]):
     def is_cached(self) -> bool:
         """Whether this is the stored result of an earlier call (`cache=True`)."""
         return self.source.is_cached
+
+    @property
+    def held(self) -> Any:
+        """The result, while it is on a node and not here."""
+        return self.source.held
+
+    def result(self) -> T:
+        """The result of the call. While it comes from its node, this blocks the loop; `await` does not."""
+        result: T = self.source.result() if self.is_held else super().result()
+        return result
+
+    def exception(self) -> BaseException | None:
+        """The error of the call, or of fetching its result."""
+        return self.source.exception() if self.is_held else super().exception()
+
+    def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
+        """Call `fn` with this future when the call has ended, and its result is here."""
+        self.source.call.is_wanted = True
+        if self.is_held and self.source.held is not None:
+            self.source.when_here(partial(_call_in, self.get_loop(), partial(fn, self), context))
+        else:
+            super().add_done_callback(fn, context=context)
+
+    def when_done(self, then: Callable[[Self], object]) -> None:
+        """As `add_done_callback`, for code that does not read the result."""
+        super().add_done_callback(then)
+
+    def __await__(self) -> Generator[Any, None, T]:
+        if not self.done():
+            self.source.call.is_wanted = True
+            yield from super().__await__()
+        if self.is_held and self.source.held is not None:
+            is_here = asyncio.Event()
+            self.add_done_callback(lambda _: is_here.set())
+            yield from is_here.wait().__await__()
+        return self.result()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("the future of a call cannot be sent to another process; await it, and send its result")
@@ -91,12 +131,13 @@ class _Source(CallFuture[Any]):
 
     def update_mirror(self) -> None:
         """Called in the loop. Afterwards there is no cycle that would keep the result in memory."""
-        mirror, self.mirror, error = self.mirror, None, self._exception
+        mirror, self.mirror, is_held, error = self.mirror, None, self.held is not None, self._exception
         if mirror is None or mirror.done():
             return
         if self._state != FINISHED:
             asyncio.Future.cancel(mirror)
-        elif error is None:
+        elif error is None or is_held:
+            mirror.is_held = is_held
             mirror.set_result(self._result)
         else:
             if isinstance(error, StopIteration):  # A coroutine would take this error for its own end.
@@ -229,12 +270,16 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         awaited = [asyncio.wrap_future(each) if isinstance(each, Future) else each for each in awaited]
         return rebuild(list(await asyncio.gather(*awaited, return_exceptions=return_exceptions)))
     _observe(awaited)
+    for future in awaited:
+        future.source.want()
     try:
         async with aclosing(as_completed(awaited)) as completed:
             async for future in completed:
                 if not return_exceptions and (future.cancelled() or future.exception() is not None):
                     awaited = [future]
                     break
+        if held := [future for future in awaited if future.is_held and future.held is not None]:
+            await asyncio.gather(*held, return_exceptions=True)
     except BaseException:
         for future in awaited:
             future.cancel()
@@ -284,3 +329,8 @@ def _observe(observed: Iterable[AsyncFuture[Any]]) -> None:
         future.is_observed = True
         if future.done() and not future.cancelled():
             future.exception()
+
+
+def _call_in(loop: asyncio.AbstractEventLoop, call: Callable[[], object], context: Context | None) -> None:
+    with suppress(RuntimeError):  # The loop is closed: nobody waits any more.
+        loop.call_soon_threadsafe(call, context=context)

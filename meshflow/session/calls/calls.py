@@ -18,7 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import fields
 from functools import lru_cache
 from operator import methodcaller
@@ -28,6 +28,7 @@ from weakref import WeakSet
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
+from meshflow.ids import NO_NODE, NodeId
 from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import PendingArguments, digest_of, dump_arguments, dump_function, with_current_folder
@@ -55,6 +56,8 @@ _BATCH_COUNT = 1024
 """The number of calls that are submitted together, so that nodes can start the first calls while the last ones are
 pickled. An event loop does its other work in between."""
 
+_INNER_OPTIONS = ("resources", "home")
+
 
 class CallOptions(Struct):
     """The options of calls."""
@@ -72,6 +75,8 @@ class CallOptions(Struct):
     """If the same code was already called with the same arguments, use the stored result and make no call."""
     resources: tuple[tuple[str, Any], ...] = ()
     """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
+    home: NodeId = NO_NODE
+    """For adapters that know which results will meet: the node on which the call runs best."""
 
     def __post_init__(self) -> None:
         """Raises:
@@ -95,9 +100,9 @@ class CallOptions(Struct):
             UsageError: one is out of its range.
         """
         of_needs = [*NeedOptions.__annotations__]
-        known = [field.name for field in fields(self) if field.name != "resources"] + of_needs
+        known = [field.name for field in fields(self) if field.name not in _INNER_OPTIONS] + of_needs
         for name in changes:
-            if name not in known and name != "resources":  # It comes with `asdict` of other options.
+            if name not in known and name not in _INNER_OPTIONS:  # They come with `asdict` of other options.
                 raise TypeError(f"calls have no option {name!r}; there are {', '.join(known)}")
         changed = replace(self, **{name: value for name, value in changes.items() if name not in of_needs})
         given = changed._resources() | {name: value for name, value in changes.items() if name in of_needs}
@@ -153,11 +158,11 @@ class PreparedFunction:
         """A trailer that a thread is still creating. Calls are sent only with it."""
         managed_count = manager_proxies.pickled_count
         thread, own_generators = call_settings.current(), list[object]()
-        digest, self.code = dump_function(function, thread.trailer + trailer, own_generators)
+        digest, self.code, self._data = dump_function(function, thread.trailer + trailer, own_generators)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.
 
-            digest, self.code = dump_function(ObservedFunction(function), thread.trailer + trailer, [])
+            digest, self.code, self._data = dump_function(ObservedFunction(function), thread.trailer + trailer, [])
         self._streams = thread.generators(own_generators, module_streams)
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
@@ -171,6 +176,13 @@ class PreparedFunction:
             needs, self._row_needs = options.needs(name)
             self._function = replace(self._function, needs=needs)
         self._key = function_key(function) if options.cache else None
+        if options.home:
+            self._function = replace(self._function, home=options.home)
+
+    @property
+    def reads_arguments(self) -> bool:
+        """Whether the program needs the values of a call's arguments: for its key, or for what it needs."""
+        return self._key is not None or self._row_needs is not None
 
     def call(
         self,
@@ -193,6 +205,7 @@ class PreparedFunction:
         else:
             key = self._key and arguments_key(f"{self._key}{uses or ''}", arguments, keywords or {})
             call = KeyedCall(self._function, data, key=key, stream=str(numbers))
+        call.code_data = self._data
         if self._held is not None or managed_count != manager_proxies.pickled_count:
             call.held = self._held, arguments, keywords
         if self._row_needs is not None:
@@ -203,7 +216,9 @@ class PreparedFunction:
     def plain_call(self, arguments: tuple[Any, ...]) -> Call | None:
         """The same as `call`, if there is nothing to do but to pickle numbers and short texts; otherwise None."""
         if self._key is None and self._held is None and not (self._streams or self._row_needs) and are_plain(arguments):
-            return Call(self._function, pickler.dump_simple((arguments, None)))
+            call = Call(self._function, pickler.dump_simple((arguments, None)))
+            call.code_data = self._data
+            return call
         return None
 
     def attach(self, trailer: bytes, call: Call) -> None:
@@ -226,7 +241,7 @@ class PreparedFunction:
     def fill(self, call: Call, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None) -> None:
         """Give a call its arguments. Raises as `call`."""
         filled = self.call(arguments, keywords, self._numbers.pop(id(call), None))
-        call.data, call.held = filled.data, filled.held
+        call.data, call.held, call.code_data = filled.data, filled.held, filled.code_data
         if self._row_needs is not None:
             call.function = replace(call.function, needs=filled.function.needs)
         if isinstance(call, KeyedCall) and isinstance(filled, KeyedCall):
@@ -556,6 +571,7 @@ def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     pending = awaited
     if any(map(_is_async, set(map(type, awaited)))):
         _refuse_async(pending := [future for future in awaited if not future.done()])
+    want_all(awaited)
     try:
         if return_exceptions:
             futures.wait(pending)
@@ -565,14 +581,28 @@ def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         raise
 
 
+def want_all(wanted: Iterable[Any]) -> None:
+    """Let the results of these futures come to the program as soon as they exist, side by side."""
+    for future in wanted:
+        if isinstance(future, CallFuture) and (future.held is not None or not future.call.is_wanted):
+            future.want()
+
+
 def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) -> list[Any]:
     """The results of futures of either kind. With `cancelled`, the error for a cancelled future, errors are returned in
     place of results; otherwise the first one is raised."""
     __tracebackhide__ = True
     if cancelled is None:
         return list(map(methodcaller("result"), awaited))
-    errors = (cancelled() if future.cancelled() else future.exception() for future in awaited)
-    return [future.result() if error is None else error for future, error in zip(awaited, errors, strict=True)]
+    return [cancelled() if future.cancelled() else _result_or_error(future) for future in awaited]
+
+
+def _result_or_error(future: Any) -> Any:
+    if getattr(future, "held", None) is not None:
+        with suppress(Exception):  # The future keeps it.
+            future.result()
+    error = future.exception()
+    return future.result() if error is None else error
 
 
 def as_completed(awaited: Iterable[futures.Future[T]], timeout_s: float | None = None) -> Iterator[futures.Future[T]]:
@@ -643,4 +673,4 @@ def trace_calls(verb: str, traced: Sequence[Any], since_ns: int) -> None:
                 span.end()
 
     for future in traced:
-        future.add_done_callback(ended)
+        future.when_done(ended)

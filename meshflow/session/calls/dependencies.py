@@ -8,6 +8,7 @@ Invariants:
 3. The future of such a call always ends, even if the client is closed while it waits.
 4. A call releases the futures as soon as it has their results, and a call with large results among its arguments goes
    before the calls that make more of these (`Function.rank`). So a chain holds few values that the program does not.
+5. A result that is on a node stays there, unless the program itself needs the arguments of the call.
 """
 
 import threading
@@ -19,13 +20,17 @@ from typing import TYPE_CHECKING, Any
 from meshflow.core.caller.call_batches import MAX_DEPTH
 from meshflow.packing.calls import dump_arguments
 from meshflow.packing.placeholders import FuturePlaceholder, is_future, map_leaves
+from meshflow.packing.references import InputPlaceholder
 from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
+from meshflow.pickling.kept_value import KeptValue
 from meshflow.protocol.structs import replace
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed, settle
 
 if TYPE_CHECKING:
     from meshflow.session.calls.calls import PreparedFunction
+    from meshflow.session.connection.references import HeldResult
 
 
 class DeferredCall:
@@ -34,6 +39,9 @@ class DeferredCall:
     def __init__(self, prepared: "PreparedFunction", arguments: tuple[Any, ...], keywords: Any) -> None:
         """Raises PickleFailed: something else among its arguments cannot be pickled."""
         self.futures: list[Any] = []
+        self.inputs: dict[Any, HeldResult] = {}
+        """The results of those that are on nodes."""
+        self._kept: list[KeptValue[Any]] = []
         self.call = prepared.empty_call()
         self._prepared = prepared
         managed_count = manager_proxies.pickled_count
@@ -43,6 +51,9 @@ class DeferredCall:
             self.call.held = arguments, keywords
 
     def _placeholder(self, part: Any) -> Any:
+        if type(part) is KeptValue:  # It cannot change, and need not be unpickled here.
+            self._kept.append(part)
+            return FuturePlaceholder(-len(self._kept))
         if not is_future(part):
             return part
         self.futures.append(part)
@@ -50,18 +61,32 @@ class DeferredCall:
 
     def fill(self) -> None:
         """Create the arguments from the results of the futures, which have all ended. Raises PickleFailed."""
-        arguments, keywords = map_leaves(
-            load(self._other_arguments),
-            lambda part: self.futures[part.number].result() if type(part) is FuturePlaceholder else part,
-        )
-        self._prepared.fill(self.call, arguments, keywords)
+        inputs = {future: InputPlaceholder(number) for number, future in enumerate(self.inputs)}
+
+        def value_of(part: Any) -> Any:
+            if type(part) is not FuturePlaceholder:
+                return part
+            if part.number < 0:
+                return self._kept[-1 - part.number]
+            future = self.futures[part.number]
+            return inputs.get(future) or future.result()
+
+        self._prepared.fill(self.call, *map_leaves(load(self._other_arguments), value_of))
+        self.call.inputs = tuple(self.inputs.values())
         if len(self.call.data) > LARGE_BYTES:
             depth = max([each.call.function.depth for each in self.futures if hasattr(each, "call")], default=0)
             self.call.function = replace(self.call.function, depth=min(depth + 1, MAX_DEPTH))
 
+    def may_refer_to(self, held: "HeldResult", owner: object) -> bool:
+        """Whether the call can take this result where it is. `owner` has made it."""
+        is_own = owner is getattr(self.call.mark, "owner", None)
+        return (
+            is_own and not self._prepared.reads_arguments and held.owner.loop.has_references(self.call.function.queue)
+        )
+
     def release(self) -> None:
         """Release the arguments. The futures refer to this object as long as they exist."""
-        self.futures, self._other_arguments = [], b""
+        self.futures, self.inputs, self._kept, self._other_arguments = [], {}, [], b""
 
 
 class DeferredCalls:
@@ -80,7 +105,10 @@ class DeferredCalls:
         with self._lock:
             self._remaining[deferred] = len(futures)
         for future in futures:
-            future.add_done_callback(partial(self._on_done, deferred, send))
+            if isinstance(future, CallFuture):
+                future.when_made(partial(self._on_made, deferred, send, future))
+            else:
+                future.add_done_callback(partial(self._on_done, deferred, send))
 
     def close(self) -> None:
         """Fail all waiting calls."""
@@ -91,11 +119,23 @@ class DeferredCalls:
             name = deferred.call.function.name
             settle(deferred.call, False, CallFailed(f"call of {name!r} failed: its client was closed"))
 
-    def _on_done(self, deferred: DeferredCall, send: Callable[[], None], future: Any) -> None:
-        has_failed = future.cancelled() or future.exception() is not None
+    def _on_made(
+        self, deferred: DeferredCall, send: Callable[[], None], future: CallFuture[Any], held: "HeldResult | None"
+    ) -> None:
+        if held is None or deferred.may_refer_to(held, future.owner):
+            self._on_done(deferred, send, future, held)
+        else:
+            future.when_here(partial(self._on_done, deferred, send, future))
+
+    def _on_done(
+        self, deferred: DeferredCall, send: Callable[[], None], future: Any, held: "HeldResult | None" = None
+    ) -> None:
+        has_failed = held is None and (future.cancelled() or future.exception() is not None)
         with self._lock:
             if deferred not in self._remaining:
                 return
+            if held is not None:
+                deferred.inputs[future] = held
             self._remaining[deferred] -= 1
             if self._remaining[deferred] and not has_failed:
                 return

@@ -7,11 +7,14 @@ Invariants:
 1. One lock for all futures protects the check for the condition variable and its creation. So a thread that ends a
    future without one, under this lock, has nobody to notify.
 2. After it was created, everything works as in any `Future`.
+3. A future may end while its large result is still on a node (`held`). `result` then fetches it. One with a callback of
+   the program ends only when the result is here, because callbacks read it where they must not wait.
 """
 
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
-from concurrent.futures._base import CANCELLED, FINISHED, PENDING
+from concurrent.futures._base import CANCELLED, CANCELLED_AND_NOTIFIED, FINISHED, PENDING
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.core.caller.call_batches import Call
@@ -19,6 +22,7 @@ from meshflow.moved import former_names
 
 if TYPE_CHECKING:
     from meshflow.session.calls.calls import Calls
+    from meshflow.session.connection.references import HeldResult
 
 T = TypeVar("T")
 
@@ -46,6 +50,8 @@ class CallStatus:
             return "was cancelled"
         if self._exception is not None:
             return f"raised {type(self._exception).__name__}"
+        if (held := self.held) is not None:
+            return f"returned {held.reference.value.size_bytes:,} bytes, which are on a node"
         return f"returned {type(self._result).__name__}"
 
     def running(self: Any) -> bool:
@@ -58,6 +64,9 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
 
     is_cached: bool = False
     """Whether this is the stored result of an earlier call (`cache=True`)."""
+    held: "HeldResult | None" = None
+    """The result, while it is on a node and not here."""
+    _dependents: "list[Callable[[HeldResult | None], object]] | None" = None
 
     def __init__(self, call: Call, owner: "Calls") -> None:
         # This replaces `__init__` of Future, which creates the condition and two lists. Only a thread that waits needs
@@ -95,23 +104,26 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         already ended."""
         if not super().cancel():
             return False
-        self.call.is_cancelled = True
+        self.call.is_cancelled, self.call.inputs, self.held = True, (), None
         with self._condition:
             if self._state == CANCELLED:  # Otherwise it was already cancelled, and waiting threads were informed.
                 self.set_running_or_notify_cancel()
         return True
 
     def result(self, timeout: float | None = None) -> T:
-        """The result of the call. Waits for it, for at most `timeout` seconds.
+        """The result of the call. Waits for at most `timeout` seconds until the call has ended.
 
         Raises:
             TimeoutError: the call has not ended by then.
             CancelledError: the call was cancelled.
             Any exception that the call raised.
         """
-        if self._state != FINISHED or self._exception is not None:
+        if self._state != FINISHED or self.held is not None or self._exception is not None:  # In this order.
             __tracebackhide__ = True  # Users of notebooks look for their own lines.
-            error = self.exception(timeout)
+            self.call.is_wanted = True
+            self.exception(timeout)
+            self._fetch(timeout)
+            error = self._exception
             if error is not None:
                 try:
                     raise error
@@ -119,6 +131,55 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
                     self = error = None  # type: ignore[assignment]  # Its traceback holds what is named here.
         result: T = self._result
         return result
+
+    def _fetch(self, timeout_s: float | None = None) -> None:
+        if (held := self.held) is not None:
+            held.owner.wait(held, timeout_s)
+
+    def want(self) -> None:
+        """Let the result come to the program as soon as it exists."""
+        self.call.is_wanted = True
+        if (held := self.held) is not None:
+            held.owner.ask(held)
+
+    def add_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
+        """Call `fn` with this future when the call has ended, and its result is here."""
+        self.call.is_wanted = True
+        if self._state == FINISHED:
+            self._fetch()
+        super().add_done_callback(fn)
+
+    def when_done(self, then: Callable[[Future[T]], object]) -> None:
+        """As `add_done_callback`, for code that does not read the result."""
+        super().add_done_callback(then)
+
+    def when_here(self, then: Callable[[], object]) -> None:
+        """As `add_done_callback`, but this never waits."""
+        self.call.is_wanted = True
+        self.when_done(lambda _: then() if (held := self.held) is None else held.owner.ask(held, then))
+
+    def when_made(self, then: "Callable[[HeldResult | None], object]") -> None:
+        """Call `then` with the result as soon as it is on a node; or with None when the future has ended otherwise."""
+        with self._condition:
+            held, is_first = self.held, self._dependents is None
+            if is_waiting := held is None and self._state not in (FINISHED, CANCELLED, CANCELLED_AND_NOTIFIED):
+                self._dependents = self._dependents or []
+                self._dependents.append(then)
+        if not is_waiting:
+            then(held)
+        elif is_first:
+            self.when_done(_tell_dependents)
+
+    def set_held(self, held: "HeldResult") -> None:
+        """The call has returned a result that stays on its node. The future may end later."""
+        with self._condition:
+            self.held = held
+        _tell_dependents(self)
+
+    def set_fetched(self, is_result: bool, value: Any) -> None:
+        """The `held` result is here, or the error that it cannot be had."""
+        self._result, self._exception = (value, None) if is_result else (None, value)
+        self.held = None
 
     def set_result(self, result: T) -> None:
         """The call returned."""
@@ -143,3 +204,10 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
             self._result, self._exception = result, exception
             self._state = FINISHED
             return True
+
+
+def _tell_dependents(future: Any) -> None:
+    with future._condition:
+        dependents, future._dependents, held = future._dependents, None, future.held
+    for then in dependents or ():
+        then(held)

@@ -199,7 +199,7 @@ class CallCache:
                 self._queue_write(key, old)
                 new = old
             if isinstance(new, bytes) and _deliver(call, new, code):
-                call.mark, call.data, call.held = None, b"", None  # as after a call was made
+                call.mark, call.data, call.held, call.code_data = None, b"", None, None  # as after a call was made
             else:
                 call.mark = _CachingOutcome(self, key, outcome)
                 missed.append(call)
@@ -215,7 +215,7 @@ class CallCache:
             call.mark = _CachingOutcome(self, key, outcome)
             self._send([call], code)
             return
-        call.mark, call.data, call.held = None, b"", None
+        call.mark, call.data, call.held, call.code_data = None, b"", None, None
         deliver = partial(_complete, outcome.set_cached, found[0])
         if is_old:
             self.save(key, found[0], deliver)

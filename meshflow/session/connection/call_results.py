@@ -30,14 +30,14 @@ class CallFailed(UsageError):
 
 
 def settle_batch(ended: CallResults) -> int:
-    """Pass the results of a batch to its calls. Returns the number of calls that were made."""
+    """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one."""
     count = 0
     try:
         results = load_results(ended.results or unpack_flat(ended.value))
         for call, (is_result, value) in zip(ended.calls, results, strict=False):
             settle(call, is_result, value)
             count += 1
-        if not count:
+        if not count and ended.held is None:
             raise ValueError("there is none")
     except Exception as exc:  # Task processes run other people's code, and may send anything.
         for call in ended.calls:
@@ -51,7 +51,8 @@ def settle(call: Call, is_result: bool, value: Any) -> None:
     future: Any = call.mark
     if future is None:
         return
-    call.mark, call.data, call.held = None, b"", None  # A kept future must not keep the arguments.
+    call.mark, call.data, call.inputs = None, b"", ()  # A kept future must not keep the arguments.
+    call.held = call.code_data = call.sent_files = None
     try:  # Every call comes here, and `suppress` would double the time.
         if is_result:
             future.set_result(value)

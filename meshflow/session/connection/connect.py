@@ -6,19 +6,18 @@ import re
 import shlex
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.config.settings import SSH_PREFIX, MeshSettings, Settings
 from meshflow.errors import UsageError
-from meshflow.ids import RunId, new_node_id
+from meshflow.ids import new_node_id
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.folder import pool_addresses, runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Destination, Member
-from meshflow.protocol.records import Value
 from meshflow.session.connection.mesh import Link, Mesh
 
 if TYPE_CHECKING:
@@ -63,13 +62,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         from meshflow.session.connection.loop import ClientLoop
 
         me = new_node_id(random.SystemRandom())
-        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, fetch, tunnel)
-
-    def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
-        from meshflow.session.connection.downloads import Fetcher
-
-        with closing(Mesh(dial, lambda: [each.destination for each in members], timeout_s=mesh.timeout_s)) as store:
-            return Fetcher(dial, members, store).fetch(run, value)
+        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, tunnel)
 
     def advice() -> str:
         return _ssh_advice(requested) if requested else _up_advice(state_path(mesh.name, environ))

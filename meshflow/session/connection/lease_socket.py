@@ -103,15 +103,18 @@ class LeaseSocket:
             connection.queue.send_endpoint(connection.channel, connection.progress.fileno)
         connection.progress.sent()
 
-    def feed(self, lease: int, packet: int, digest: str, code: bytes, calls: Sequence[object]) -> None:
-        """Send these calls of a function to a lease.
+    def feed(
+        self, lease: int, packet: int, digest: str, code: bytes, calls: Sequence[object], data: object = None
+    ) -> None:
+        """Send these calls of a function to a lease. `data` is the value of its `CodeData`.
 
         Raises:
             OSError: no descriptor or memory for large arguments; the calls were not sent.
         """
         connection = self._connections[lease]
         is_new = digest not in connection.codes
-        frame, filenos = pack(digest, code if is_new else None, values=calls, max_files=MAX_FILES - 1)
+        has_data, values = ((), calls) if data is None else ((True,), [data, *calls])
+        frame, filenos = pack(digest, code if is_new else None, *has_data, values=values, max_files=MAX_FILES - 1)
         connection.queue.put(packet, frame, filenos)
         connection.codes[digest] = None
         connection.open_count += 1

@@ -1,6 +1,7 @@
 """The event loop of a client, in its own thread. It makes calls on the mesh and waits for runs.
 
-It hosts several machines, as `node/loop.py` does for a node: `Caller` (calls), `CallCache` (their kept results),
+It hosts several machines, as `node/loop.py` does for a node: `Caller` (calls), `HeldResults`, `Uploads` and
+`Transfers` (their large values), `CallCache` (their kept results),
 `RunWaiters` (ends of runs), `HostedSubscriptions` (followers of runs) and `StoreRequests` (requests of these to the
 store). Threads of the program put their requests into its inbox. The loop communicates directly with each node,
 processes all available input, and completes futures. Callbacks of futures run in this thread. If a thread sends a
@@ -11,9 +12,12 @@ Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only
    at the end of a program, threads that wait for runs get no error.
 2. Calls wait if no node serves their queue, or if the mesh does not answer, and the log of the program says so.
+3. A closed client *lingers* while the program has futures whose results are on nodes: it makes no further calls, but
+   can still fetch these results, or make them again.
 """
 
 import atexit
+import concurrent.futures.thread  # noqa: F401  # Transfers need it, and it cannot be imported while the program ends.
 import logging
 import math
 import os
@@ -26,6 +30,7 @@ from collections import deque
 from collections.abc import Callable, Container, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -33,39 +38,45 @@ from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, SendCalls
-from meshflow.core.caller.outcomes import LargeResult
+from meshflow.core.caller.outcomes import CallResults
+from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.core.run.old_nodes import ignored_settings, is_old
 from meshflow.errors import PeerError, UsageError
-from meshflow.ids import NodeId, RunId, calls_of
+from meshflow.ids import NodeId, RunId
 from meshflow.models import job_needs
+from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import Problems, WrongKey
 from meshflow.network.sockets import open_context
 from meshflow.network.wakeups import Wakeups
-from meshflow.packing.calls import unpack_flat
-from meshflow.pickling.buffers import files
+from meshflow.pickling.buffers import BorrowedValue, files
+from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
-from meshflow.protocol.records import RunRecord, Value
+from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
 from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
+from meshflow.session.connection.held_results import HeldResults, Remake
 from meshflow.session.connection.lease_socket import LeaseSocket
-from meshflow.session.connection.mesh import SHORT_ID, NoMesh
+from meshflow.session.connection.mesh import SHORT_ID
+from meshflow.session.connection.references import HeldResult
 from meshflow.session.connection.store_requests import ANSWER_S, StoreRequests
 from meshflow.session.connection.subscriptions import HostedSubscriptions, Step, Subscription
 from meshflow.session.connection.task_slot import TaskSlot
+from meshflow.session.connection.uploads import PREFIX, Uploads
 from meshflow.session.connection.waiters import RunWaiters
 from meshflow.sources import notebook
 from meshflow.views.output import ChunkDecoder
 
 if TYPE_CHECKING:
+    from meshflow.session.connection.transfers import Transfers
     from meshflow.session.connection.tunnel import Tunnel
 
 _STATUS_S = 1.0
@@ -74,6 +85,17 @@ checked."""
 
 _WARN_AFTER = 5
 """After this number of failed checks, the program is warned that its calls cannot run."""
+
+_GONE_AFTER = 10
+"""After this number of failed checks, transfers are given up, and a closed client ends."""
+
+_ALIVE_S = 5.0
+"""The interval at which nodes are shown that their values are still needed."""
+
+_STEP_S = 0.02
+"""The interval at which the timers of transfers are checked."""
+
+_CLOSED = "its client was closed"
 
 _EXIT_S = 5.0
 """The maximum time, in seconds, that the end of the program or of a notebook cell waits for this thread. The thread may
@@ -96,8 +118,7 @@ _LOG = logging.getLogger("meshflow.calls")
 
 class ClientLoop:
     """Makes calls and waits as the client `me`, until it is closed. `members` are the last known members. `seeds`
-    returns addresses at which nodes may be found if no member answers. `max_out` is that of `CallerSettings`.
-    `fetch` gets a large result from these members, as `Fetcher.fetch`, and may be called in any thread."""
+    returns addresses at which nodes may be found if no member answers. `max_out` is that of `CallerSettings`."""
 
     def __init__(
         self,
@@ -108,27 +129,29 @@ class ClientLoop:
         settings: TransportSettings,
         max_out: int | None = None,
         names: Mapping[str, str] = MappingProxyType({}),
-        fetch: Callable[[RunId, Value, Sequence[Member]], object] = lambda *_: None,
         tunnel: "Tunnel | None" = None,
     ) -> None:
         caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out, report_s=1.0)
         self._poll = select.poll()
         self._lease_socket = LeaseSocket(me, self._poll)
-        self._caller = Caller(me, caller_settings, self._lease_socket.name, self._lease_socket)
+        self._uploads = Uploads(me)
+        self._caller = Caller(me, caller_settings, self._lease_socket.name, self._lease_socket, self._uploads.serialize)
+        self._results = HeldResults(me, self)
+        self._transfers: Transfers | None = None
+        self._transfer_messages: list[Effect] = []
+        self._is_step_due = self._is_lingering = self._is_nested = False
+        self._alive_at = -math.inf
         self._requests = StoreRequests(me)
         self._waiters = RunWaiters(self._requests)
         self._subscriptions = HostedSubscriptions(self._requests)
-        self._cache = CallCache(self._requests, self._caller.add, settings.max_message_bytes - MARGIN_BYTES)
+        self._cache = CallCache(self._requests, self.send_now, settings.max_message_bytes - MARGIN_BYTES)
         self._needs_store = False
         """Whether the waiters, subscriptions or cache need the store. Most programs only make calls."""
         self._find_keys, self._keys = keys, tuple(keys())
         self._seeds = seeds
-        self._fetch = fetch
-        self._run_id = calls_of(me)
+        self._me = me
         self._settings = settings
-        self._context = open_context(settings)
-        self._wakeups = Wakeups()
-        self._problems = Problems()
+        self._context, self._wakeups, self._problems = open_context(settings), Wakeups(), Problems()
         self._tunnel = tunnel
         route = tunnel.route if tunnel else str
         self._connections = Connections(
@@ -162,8 +185,11 @@ class ClientLoop:
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
         self._unmet: set[tuple[str, str]] = set()
-        self._has_old_nodes = False
+        self._has_old_nodes = self._has_earlier_nodes = False
         self._warned_of_settings: set[str] = set()
+        self._start(members)
+
+    def _start(self, members: Sequence[Member]) -> None:
         self._update_members(members)
         self._thread = threading.Thread(target=self._run, name="meshflow-client", daemon=True)
         self._thread.start()
@@ -186,8 +212,11 @@ class ClientLoop:
                 self._warn_of_settings(calls[0].function.queue, code)
             if isinstance(calls[0], KeyedCall):
                 self._cache.add(calls, code)
+            elif calls[0].inputs:
+                for call in calls:
+                    self._results.add(call, code)
             else:
-                self._caller.add(calls, code)
+                self.send_now(calls, code)
             return ()
 
         self._post(add)
@@ -253,10 +282,106 @@ class ClientLoop:
         return self._caller.counts
 
     def close(self) -> None:
-        """End all running calls, and the thread."""
-        atexit.unregister(self._stop)
+        """End all running calls, and fetch the results that no call has taken. The thread ends when no future needs it
+        any more."""
         self._unwatch_cells()
+        self._unwatch_cells = lambda: None
+        if self._results.is_holding and not self._has_ended and os.getpid() == self._pid:
+            # A program that ends, or is interrupted, seldom reads its results.
+            fetches = threading.main_thread().is_alive() and not isinstance(sys.exception(), KeyboardInterrupt)
+            self._wait_for(partial(self._linger, fetches=fetches))
+            while self._results.is_fetching and self._is_awaitable:
+                time.sleep(_STEP_S / 4)
+            self._wait_for(lambda: self._perform(self._results.flush()))
+            if self._results.is_holding:
+                return
+        atexit.unregister(self._stop)
         self._stop(None)
+
+    @property
+    def _is_awaitable(self) -> bool:
+        return not self._has_ended and threading.current_thread() is not self._thread
+
+    def _wait_for(self, action: Callable[[], object]) -> None:
+        is_done = threading.Event()
+        self.soon(action)
+        self.soon(is_done.set)
+        while self._is_awaitable and not is_done.wait(_STATUS_S):
+            pass
+
+    def _linger(self, *, fetches: bool) -> None:
+        self._is_lingering = True
+        calls = [*self._caller.open_calls(), *self._results.blocked]
+        calls = [call for call in calls if not isinstance(call.mark, Remake) and not call.is_cancelled]
+        self._perform([*self._caller.cancel(calls), *self._caller.lease_supply.end_idle()])
+        self._caller.ended.append(CallResults(tuple(calls), reason=_CLOSED))
+        self._deliver()
+        if threading.main_thread().is_alive():
+            self._fail_waiters(RuntimeError("the client was closed"))
+        if fetches:
+            self._results.fetch_untaken()
+
+    # --- what held results need (Loop) ---
+
+    def send_now(self, calls: Sequence[Call], code: bytes) -> None:
+        """Pass calls to the nodes. Only for the thread of the loop."""
+        if self._is_lingering and not calls[0].function.is_remake:
+            self._caller.ended.append(CallResults(tuple(calls), reason=_CLOSED))
+        else:
+            self._caller.add(calls, code, may_forget=not self._is_nested)
+
+    def transfers(self) -> "Transfers":
+        """The exchange of large values. Only for the thread of the loop."""
+        if self._transfers is None:
+            from meshflow.session.connection.transfers import Transfers  # Most programs need none, nor asyncio.
+
+            def send(node: NodeId, message: Message) -> None:
+                self._transfer_messages.append(Send(node, message))
+
+            self._transfers = Transfers(self._me, self._uploads.find, self._host_of, send)
+            self._poll.register(self._transfers, select.POLLIN)
+        self._is_step_due = True
+        return self._transfers
+
+    def _host_of(self, node: NodeId) -> str:
+        with suppress(BadAddress):
+            if node in self._addresses and self._unanswered_count <= _GONE_AFTER:
+                address = self._addresses[node]
+                return (self._connections.address_in_use(Target(address, node)) or parse_address(address)).host
+        return ""
+
+    def soon(self, action: Callable[[], object]) -> None:
+        """Call a function in the loop."""
+
+        def act() -> Sequence[Effect]:
+            action()
+            return ()
+
+        self._post(act)
+
+    def wake(self) -> None:
+        """Make a turn soon."""
+        self._wakeup.set()
+
+    def pause(self, result: HeldResult) -> None:
+        """Wait a moment for a result. In a callback of a future, this makes a turn in which no other future ends."""
+        if threading.current_thread() is not self._thread:
+            result.arrived.wait(5 * _STEP_S)
+        elif self._has_ended or self._is_closing:
+            self._read_inbox()
+            self._results.close(_CLOSED)
+        else:
+            was_nested, self._is_nested = self._is_nested, True
+            try:
+                self._run_once(self._sleep(5 * _STEP_S))
+            finally:
+                self._is_nested = was_nested
+
+    def has_references(self, queue: str) -> bool:
+        """Whether all nodes of a queue fetch the inputs of calls."""
+        return all(each.build >= REFERENCES_BUILD for each in self._members if queue in each.queues)
+
+    # --- for the threads of the program, again ---
 
     def flush_output(self, *_: object) -> None:
         """Wait until the output of all ended calls has been printed, because a cell of a notebook is about to end."""
@@ -301,22 +426,32 @@ class ClientLoop:
         try:
             while not self._is_closing:
                 self._run_once(ready)
-                self._is_asleep = True
-                is_awaited = self._is_closing or bool(self._inbox)
-                ready = self._poll_descriptors(0 if is_awaited else self._timeout_ms())
-                self._is_asleep = False
-                if self._wakeup.fileno() in ready:
-                    self._wakeup.clear()
+                if self._is_lingering and (not self._results.is_holding or self._unanswered_count > _GONE_AFTER):
+                    atexit.unregister(self._stop)
+                    break
+                ready = self._sleep()
             self._drain_output()
         finally:
             self._has_ended = True
             self._perform(self._settle_all())
             self._slot.set_released(False)
+            if self._transfers is not None:
+                self._transfers.close()
             self._connections.close_all(self._settings.linger_s)
             self._wakeups.close()
             self._lease_socket.close()
             self._context.term()
             self._wakeup.close()
+
+    def _sleep(self, max_s: float = math.inf) -> Container[int]:
+        """Wait until something is due or arrives. Returns the descriptors that are readable."""
+        self._is_asleep = True
+        is_awaited = self._is_closing or bool(self._inbox) or self._results.is_due
+        ready = self._poll_descriptors(0 if is_awaited else self._timeout_ms(max_s))
+        self._is_asleep = False
+        if self._wakeup.fileno() in ready:
+            self._wakeup.clear()
+        return ready
 
     def _drain_output(self) -> None:
         """The output of leased processes comes from their nodes, later than their results. If the output should be
@@ -340,6 +475,9 @@ class ClientLoop:
         """End all calls, including those that callbacks submit in the meantime. Returns the last messages to nodes."""
         with self._end_lock:
             self._last_thread = threading.get_ident()
+            is_silent = self._unanswered_count > _GONE_AFTER
+            reason = "its result was on a node, and no node answers any more" if is_silent else _CLOSED
+            self._results.close(reason)
             while self._inbox:
                 self._inbox.popleft()()
             self._deliver()
@@ -347,6 +485,7 @@ class ClientLoop:
             self._requests.close(0.0)
             last_messages = self._caller.close()
             self._deliver()
+            self._results.close(reason)
             if threading.main_thread().is_alive():  # Otherwise, waiting threads end with the program.
                 self._fail_waiters(RuntimeError("the client was closed"))
             self._last_thread = 0
@@ -369,7 +508,11 @@ class ClientLoop:
         received, self._received = self._received, []
         answers = [effect for sender, message in received for effect in self._handle(sender, message, now)]
         self._deliver()  # The program waits for the results, so they come before all messages.
+        if self._transfers is not None:
+            self._step_transfers(self._transfers, ready, now)
         self._read_inbox()  # The calls that take these results go before those that would make more.
+        if self._results.is_due:
+            answers += self._results.flush()
         if self._connections.disconnected():
             self._status_requested_at = self._keys_checked_at = -math.inf
         if now - self._keys_checked_at >= _STATUS_S:
@@ -388,6 +531,13 @@ class ClientLoop:
         is_awaited = self._needs_store and not (self._waiters.is_idle and self._subscriptions.is_idle)
         self._slot.set_released(is_awaited or not self._caller.is_idle)
 
+    def _step_transfers(self, transfers: "Transfers", ready: Container[int], now: float) -> None:
+        if self._is_step_due or transfers.fileno() in ready or not transfers.exchange.is_idle:
+            self._is_step_due = False
+            transfers.step()
+        messages, self._transfer_messages = self._transfer_messages, []
+        self._perform([*messages, *self._uploads.sweep()])
+
     def _read_inbox(self) -> None:
         while self._inbox:
             self._perform(self._inbox.popleft()())
@@ -402,16 +552,22 @@ class ClientLoop:
     @property
     def _is_idle(self) -> bool:
         """Whether the client needs nothing from the mesh."""
-        return self._caller.is_idle and not self._needs_store
+        return self._caller.is_idle and not (self._needs_store or self._results.is_holding or self._has_uploads)
 
-    def _timeout_ms(self) -> int:
+    @property
+    def _has_uploads(self) -> bool:
+        return self._transfers is not None and self._uploads.is_used
+
+    def _timeout_ms(self, max_s: float = math.inf) -> int:
         due = min(self._caller.deadline(), self._status_requested_at + _STATUS_S if not self._is_idle else math.inf)
         due = min(due, self._swept_at + self._settings.idle_s / SWEEPS)
         if self._needs_store:
             due = min(due, self._waiters.deadline(), self._subscriptions.deadline(), self._requests.deadline())
-        if self._cache.is_due:
+        if self._cache.is_due or self._is_step_due:
             return 0
-        return max(0, math.ceil((due - time.monotonic()) * 1000))
+        if self._transfers is not None and not self._transfers.exchange.is_idle:
+            max_s = _STEP_S
+        return max(0, math.ceil(min(max_s, due - time.monotonic()) * 1000))
 
     def _serve_leases(self, ready: Container[int], now: float) -> None:
         """Read the messages from the processes of leases."""
@@ -430,9 +586,17 @@ class ClientLoop:
             self._lease_socket.disconnect(lease)
 
     def _feed(self, feed: SendCalls) -> None:
-        arguments = [call.data for call in feed.calls]
+        arguments, code, data = [call.data for call in feed.calls], feed.code, feed.calls[0].code_data
         try:
-            self._lease_socket.feed(feed.lease, feed.packet, feed.calls[0].function.digest, feed.code, arguments)
+            if self._has_earlier_nodes and not self._caller.has_references(
+                self._caller.lease_supply.leases.node_of(feed.lease)
+            ):
+                arguments = [
+                    each.flatten() if isinstance(each, BorrowedValue) and each.files[1:] else each for each in arguments
+                ]
+                code, data = code if data is None else data.whole_code(code), None
+            digest = feed.calls[0].function.digest
+            self._lease_socket.feed(feed.lease, feed.packet, digest, code, arguments, data and data.value)
         except OSError as problem:
             self._caller.not_sent(feed, str(problem))
             self._lease_socket.hang_up(feed.lease)
@@ -462,6 +626,10 @@ class ClientLoop:
             self._status_node = sender
             self._names |= message.names | {member.id: member.name for member in message.members}
             self._update_members((*message.members, message.member))
+            if leaving := {member.id for member in self._members if member.is_draining}:
+                self._results.rescue(leaving)
+        elif isinstance(message, AskBlob | BlobAt):
+            self.transfers().exchange.handle(sender, message)
         elif isinstance(message, StoreAnswers):
             self._requests.answered(message, now)
         elif isinstance(message, Watched):
@@ -479,31 +647,30 @@ class ClientLoop:
             with suppress(Exception):  # The program may have replaced them by anything.
                 notebook.write(stream, self._decoder.text_of(chunk))
         caller.printed.clear()
-        while caller.to_fetch:
-            threading.Thread(
-                target=self._fetch_result, args=(caller.to_fetch.pop(),), name="meshflow-fetch", daemon=True
-            ).start()
+        while caller.lacking:
+            calls, code, keys = caller.lacking.pop()
+            self._results.returned(calls, code, set(keys), any(key.startswith(PREFIX) for key in keys))
         ended, caller.ended = caller.ended, []
         for each in ended:
-            if each.reason:
+            if self._is_nested and not (each.calls and each.calls[0].function.is_remake):
+                caller.ended.append(each)
+            elif each.reason:
                 for call in each.calls:
                     settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
-                continue
-            if (completed_count := settle_batch(each)) < len(each.calls):
-                caller.cut_short(each.calls, completed_count)
+            else:
+                self._settle_batch(each)
+        if not self._is_nested:
+            self._results.deliver()
 
-    def _fetch_result(self, held: LargeResult) -> None:
-        """Fetch a large result, in a thread of its own."""
-        results: list[object] = []
-        problem = ""
-        try:
-            if (found := self._fetch(self._run_id, held.value, self.living())) is not None:
-                results = [*unpack_flat(held.value.inline), found]
-        except NoMesh:  # The calls wait for the next node.
-            pass
-        except Exception as exc:  # Whatever happens, the calls must end.
-            problem = f"its result of {held.value.size_bytes} bytes cannot be fetched: {exc}"
-        self._post(lambda: self._caller.fetched(held, results, problem))
+    def _settle_batch(self, ended: CallResults) -> None:
+        count = settle_batch(ended)
+        if (held := ended.held) is not None and count < len(ended.calls):
+            holder = self._by_id.get(held.value.holder)
+            is_near = holder is not None and self._caller.lease_supply.is_local(holder)
+            self._results.adopt(ended.calls[count], held, holder, is_near=is_near)
+            count += 1
+        if count < len(ended.calls):
+            self._caller.cut_short(ended.calls, count)
 
     # --- members ---
 
@@ -519,7 +686,11 @@ class ClientLoop:
         if now - self._status_requested_at < _STATUS_S:
             return
         self._status_requested_at = now
-        self._warn()
+        if not self._caller.is_idle or self._needs_store:
+            self._warn()
+        if now - self._alive_at >= _ALIVE_S and (self._results.is_holding or self._has_uploads):
+            self._alive_at = now
+            self._perform(self._caller.keep_alive())
         if not self._addresses or self._unanswered_count > 1:
             seeds: Sequence[str] = ()
             with suppress(UsageError, OSError):  # The folder with the addresses may be unreadable for now.
@@ -537,8 +708,9 @@ class ClientLoop:
 
     def _update_members(self, members: Sequence[Member]) -> None:
         alive = {member.id: member for member in members if member.status in (Status.ALIVE, Status.SUSPECT)}
-        self._members = list(alive.values())
+        self._members, self._by_id = list(alive.values()), alive
         self._has_old_nodes = any(map(is_old, self._members))
+        self._has_earlier_nodes = any(member.build < REFERENCES_BUILD for member in self._members)
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())
@@ -619,7 +791,7 @@ class Wakeup:
     def __init__(self) -> None:
         """Raises OSError: no descriptors are left."""
         self._fileno = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # The garbage collector may call `set` at any moment.
 
     def fileno(self) -> int:
         """The descriptor to wait for; -1 once closed."""

@@ -1,5 +1,6 @@
 """What calls have of the thread that submits them: its settings of libraries, and streams of random numbers."""
 
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -67,7 +68,8 @@ class BatchCallerState(CallerState):
         for function in functions:
             if id(function) not in known:
                 is_sent = type(function) is FunctionType and not pickler.is_by_reference(function)
-                pickled, own = pickler.dump_function(function) if is_sent else (b"", [])
+                own = pickler.dump_function(function, 0)[2] if is_sent else []
+                pickled = b"".join(pickler.dump_function(function, sys.maxsize)[0]) if own else b""
                 found = super().generators(own, self._module_streams)
                 known[id(function)] = _Code(pickled if own else function), found, bool(own or found)
             code, found, may_draw = known[id(function)]

@@ -68,7 +68,7 @@ class Client:
 
     def feed(self, packet: int, function: Callable[..., object], *rows: tuple[object, ...]) -> None:
         """Feed calls of a function."""
-        self.lease_socket.feed(LEASE, packet, *dump_function(function), [dump_arguments(row) for row in rows])
+        self.lease_socket.feed(LEASE, packet, *dump_function(function)[:2], [dump_arguments(row) for row in rows])
 
     def heard(self, count: int) -> list[Answer]:
         """The first answers, once there are so many."""
