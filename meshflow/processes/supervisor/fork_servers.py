@@ -199,6 +199,10 @@ class ForkServers:
             return base
         return self._server_with(base, Imports(needed, profile.variables, profile.folder))
 
+    def must_import(self, profile: Profile) -> bool:
+        """Whether no fork server has the modules for this profile yet."""
+        return self._needed(profile) not in (self._preload, *(each.modules for each in self._forked))
+
     def learn(self, kind: str, modules: Sequence[str], is_tainted: bool) -> None:
         """A job has imported these modules. `is_tainted`: it had changed its environment before."""
         if not kind:

@@ -323,6 +323,11 @@ class Pool:
         self._ready_timer = None
         if self._used_count - len(self._idle) >= self._warm_count:
             return
+        # A client keeps its processes. Imports for the next one would take the time of its calls.
+        is_calling = any(is_calls(each.run) and self._loop.time() < each.idle_since + _CHECK_S for each in self._idle)
+        if is_calling and self._servers.must_import(self._expected):
+            self._ready_timer = self._loop.call_later(_CHECK_S / 4, self._make_ready)
+            return
         with suppress(OSError):  # No descriptors are left. If this lasts, `acquire` will report it.
             server = self._servers.server_for(NO_PROFILE if self._is_memory_short else self._expected)
             self._ready += (self._spawn(server) for _ in range(self._warm_count - len(self._ready_of(server))))
