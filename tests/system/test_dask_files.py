@@ -1,13 +1,16 @@
 """Dask's readers and writers on hosts with their own disks, and in a folder that all of them see."""
 
+from importlib.util import find_spec
+
 import pytest
 
 from meshflow.testing.lab.nodes import running_mesh
-from tests.skips import need_lab
+from tests.skips import need_lab, needs_library
 from tests.system.lab_program import program_on
 
-for name in ("dask.dataframe", "xarray", "zarr"):
-    pytest.importorskip(name)
+for name in ("dask", "pyarrow", "xarray", "zarr"):
+    if find_spec(name) is None:  # An import of dask.dataframe would change options of pandas for all other tests.
+        pytest.skip(needs_library(name), allow_module_level=True)
 pytestmark = pytest.mark.system
 
 BEGINNING = """
