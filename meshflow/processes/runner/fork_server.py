@@ -92,7 +92,9 @@ def main(control_fileno: int) -> None:
     shared_memory.install()
     process_environment.watch_packages()
     node_name = _read_node_settings()
-    if node_name is None:
+    hang_up = select.poll()
+    hang_up.register(control_fileno, select.POLLHUP)
+    if node_name is None or hang_up.poll(0):  # Whoever has ended the node may already have removed its folders.
         os._exit(0)
     code_folder.precheck()
     gc.collect()

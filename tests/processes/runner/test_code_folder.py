@@ -1,6 +1,10 @@
 """The folder for code is checked once, and again when it is no longer the same."""
 
+import json
 import shutil
+import socket
+import subprocess
+import sys
 
 import pytest
 
@@ -28,3 +32,14 @@ def test_a_folder_that_was_replaced_by_an_open_one_is_not_used(state):
     for folder in (state / "default", state / "default" / "code"):
         folder.chmod(0o777)
     assert code_folder.path() == state.parent / "run" / "default" / "code"
+
+
+def test_a_fork_server_whose_node_ended_during_its_start_makes_no_folder(state):
+    shutil.rmtree(state)
+    control, node = socket.socketpair()
+    node.close()
+    with control:
+        code = f"from meshflow.processes.runner import fork_server; fork_server.main({control.fileno()})"
+        settings = json.dumps(["node", sys.path, {}, []])
+        subprocess.run([sys.executable, "-c", code], input=settings, text=True, pass_fds=[control.fileno()], check=True)
+    assert not state.exists()
