@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any
 
 from meshflow.errors import PeerError
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol import wire
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.system.memory_file import MemoryFile, write_memory_file
@@ -67,6 +67,9 @@ class _Party:
 
     def host_of(self, node: NodeId) -> str:
         return "255.255.255.255"
+
+    def gateway_to(self, node: NodeId) -> NodeId:
+        return NO_NODE
 
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         self.told.append(message)

@@ -165,7 +165,8 @@ class Play:
             {key: sorted(value) if isinstance(value, list) else value for key, value in data.items()},
             sorted((chunk.task, chunk.offset, chunk.data) for chunk in output),
             blobs,
-            sorted((record.workflow, record.name, record.state.value) for record in records),
+            # A generation of the cache is no run. It keeps durations if a run was slow, as after a lost reply.
+            sorted((record.workflow, record.name, record.state.value) for record in records if record.workflow),
         )
 
 
