@@ -12,8 +12,10 @@ A message says what happened, with the values, what was expected, and what to do
 `meshflow.models.exceptions`.
 """
 
+import copyreg
 import sys
 from types import TracebackType
+from typing import Any
 
 
 class MeshflowError(RuntimeError):
@@ -33,6 +35,14 @@ class MeshflowError(RuntimeError):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} - {self.message}>"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """A copy is made without `__init__`, whose parameters differ between the classes. tblib, which Dask lets pickle
+        exceptions, uses this method too."""
+        base: Any = type(self)
+        while base.__module__ != "builtins":
+            base = base.__base__
+        return vars(copyreg)["_reconstructor"], (type(self), base, ""), {**vars(self), "args": self.args}
 
     def _render_traceback_(self) -> list[str]:
         """The traceback for notebooks, without the frames of MeshFlow. IPython looks for a method with this name."""
@@ -105,9 +115,6 @@ class InvalidGraph(WorkflowError):
         self.graph_name = graph_name
         self.reason = reason
 
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.graph_name, self.reason))
-
 
 class WorkflowDefinitionError(InvalidGraph):
     """A workflow has a dag that cannot be run."""
@@ -116,9 +123,6 @@ class WorkflowDefinitionError(InvalidGraph):
         super().__init__(graph_name, reason)
         self.message = f"dag {graph_name!r} of workflow {workflow_name!r} cannot be run: {reason}"
         self.workflow_name = workflow_name
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.workflow_name, self.graph_name, self.reason))
 
 
 class DirectedAcyclicGraphUndefined(WorkflowError):
@@ -144,9 +148,6 @@ class PickleFailed(WorkflowError):
         super().__init__(f"{what} cannot be pickled: {reason}")
         self.what = what
         self.reason = reason
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.what, self.reason))
 
 
 # --- inside a running task ---

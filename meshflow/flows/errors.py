@@ -39,9 +39,6 @@ class ParameterNotInFlowError(FlowError):
         self.flow_name = flow_name
         self.known = tuple(known)
 
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.parameter_name, self.flow_name, self.known))
-
 
 class ParentFlowNotInFlowsError(FlowError):
     """A mapping takes a value from a flow that is not part of the flow of flows."""
@@ -52,9 +49,6 @@ class ParentFlowNotInFlowsError(FlowError):
         )
         self.flow_name = flow_name
         self.flows = tuple(flows)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.flow_name, self.flows))
 
 
 class TaskNotInFlowError(FlowError):
@@ -67,9 +61,6 @@ class TaskNotInFlowError(FlowError):
         self.project_name = project_name
         self.task_name = task_name
         self.known = tuple(known)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.flow_name, self.project_name, self.task_name, self.known))
 
 
 class FlowNotRegistered(WorkflowNotFound):
@@ -97,9 +88,6 @@ class FlowFailedError(WorkflowError):
         self.flow_run_id = flow_run_id
         self.state = state
         self.reason = reason
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.flow_name, self.flow_run_id, self.state, self.reason))
 
 
 def _format_names(names: Sequence[str]) -> str:

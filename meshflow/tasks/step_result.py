@@ -37,6 +37,3 @@ class StepFailed(WorkflowError):
     def code(self) -> int:
         """The exit code; never 0."""
         return self.result.code
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.task, self.result, self._why))

@@ -24,9 +24,6 @@ class NotFound(UsageError):
         self.hint = hint
         super().__init__(message)
 
-    def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.message, self.hint))
-
 
 class Ambiguous(UsageError):
     """A reference matches several runs or nodes."""

@@ -14,6 +14,9 @@ from meshflow.models.exceptions import (
     StopTask,
     WorkflowDefinitionError,
 )
+from meshflow.network.problems import MessageTooLarge, WrongKey
+from meshflow.session.connection.mesh import NoMesh
+from meshflow.views.references import WaitTimeout
 
 LIGHTFLOW_NAMES = """
     LightflowException AbortWorkflow StopTask ConfigLoadError ConfigFieldError ConfigNotDefinedError
@@ -61,9 +64,13 @@ def test_graph_errors_name_dag_and_workflow() -> None:
         WorkflowDefinitionError("w", "g", "why"),
         errors.PickleFailed("what", "why"),
         errors.DataMergeConflict("m"),
+        WaitTimeout("m"),
+        MessageTooLarge("kind", 2, 1),
+        WrongKey("address"),
+        NoMesh("m", "hint"),
     ],
 )
 def test_errors_survive_a_pickle(error: MeshflowError) -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert type(copy) is type(error)
-    assert (str(copy), vars(copy)) == (str(error), vars(error))
+    assert (str(copy), copy.args, vars(copy)) == (str(error), error.args, vars(error))
