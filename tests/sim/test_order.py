@@ -132,6 +132,14 @@ def test_few_values_are_copied_and_all_slots_work(shape: Callable[[Graph], None]
     check_shelves(cluster)
 
 
+def test_a_leaf_that_has_run_elsewhere_does_not_draw_its_tree_after_it() -> None:
+    graph, cluster = Graph(), hosts(1, 1, 1, 1)
+    tree(graph)
+    graph.tasks["make_50"] = Program(0.25, is_large=True)
+    graph.run(cluster)
+    assert cluster.world.copy_count <= 5
+
+
 def test_others_take_over_the_share_of_a_node_that_dies() -> None:
     graph, cluster = Graph(), hosts(1, 1, 1, 1)
     tree(graph)

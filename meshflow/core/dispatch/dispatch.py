@@ -20,11 +20,12 @@ nodes that ask for work when they are free.
 """
 
 import math
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
+from typing import Protocol
 
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
-from meshflow.core.dispatch.run_queue import Ranks
+from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.resources import DURATION, total_of
@@ -43,9 +44,6 @@ STREAMING_BUILD = 4
 
 AHEAD_BUILD = 9
 """Nodes with a lower `version.BUILD` fetch no inputs before they get the job, and know no forfeited credit."""
-
-Fills = Callable[[int, NodeId, int], bool]
-"""Whether a task is long, and takes the last slot of a node that gets so many jobs now."""
 
 _STREAMING = " (on nodes of version 0.2.0 or later)"
 
@@ -141,12 +139,23 @@ class Allotment(Struct):
     """The credit that is given up (invariant 5); None: the node is not filled by a long job."""
 
 
+class Running(Protocol):
+    """What an owner knows about the jobs of one of its runs."""
+
+    @property
+    def is_long(self) -> Callable[[int], bool] | None:
+        """Whether a task is known to be long; None: none is."""
+
+    def count_at(self, node: NodeId) -> int:
+        """The number of its tasks on a node."""
+
+
 class _Round(Struct):
     """One call of `assign`."""
 
     now: float
     load: Load
-    fills: Callable[[RunId], Fills | None]
+    runs: Mapping[RunId, Running]
     jobs: dict[NodeId, list[Waiting]] = field(default_factory=dict)
     forfeited: dict[NodeId, int] = field(default_factory=dict)
 
@@ -385,12 +394,10 @@ class Dispatcher:
         known.update(dict.fromkeys(missing))
         return missing
 
-    def assign(
-        self, now: float, load: Load = no_load, fills: Callable[[RunId], Fills | None] = lambda _: None
-    ) -> list[Allotment]:
+    def assign(self, now: float, load: Load = no_load, runs: Mapping[RunId, Running] | None = None) -> list[Allotment]:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
         work is spread. Queues take turns too."""
-        made = _Round(now, load, fills)
+        made = _Round(now, load, runs or {})
         self._waits_until = math.inf
         for name, line in list(self._lines.items()):
             takers = [peer for peer in self._with_credit if name in self._queues[peer]]
@@ -419,10 +426,11 @@ class Dispatcher:
 
     def _distribute(self, queue: JobQueue, takers: list[NodeId], made: _Round) -> None:
         while takers and len(queue):
+            run = made.runs.get(queue.next_run)
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            turns = (takers if made.fills(queue.next_run) else takers * rounds)[: len(queue)]
-            popped = queue.pop_for(turns, made.load, made.now, is_patient=True)
+            turns = (takers if run and run.is_long else takers * rounds)[: len(queue)]
+            popped = queue.pop_for(turns, made.load, made.now, self._free_slots(run, made))
             if self.has_hosts:
                 self._moved.update({(queue, job.run): None for job in popped[:1] + popped[-1:]})
             for place, taker in enumerate(takers[: len(popped)]):
@@ -432,13 +440,18 @@ class Dispatcher:
                 self._waits_until = min(self._waits_until, queue.waits_until)
             takers = [taker for taker in takers if taker in self._with_credit and taker != waits]
 
+    def _free_slots(self, run: Running | None, made: _Round) -> Free:
+        """Other runs and owners may use some of them, and tasks that wait lend theirs."""
+        return lambda node: self.slots(node) - len(made.jobs.get(node, ())) - (run.count_at(node) if run else 0)
+
     def _give(self, taker: NodeId, given: Sequence[Waiting], made: _Round) -> None:
         jobs, state = made.jobs.setdefault(taker, []), self._peers[taker]
         jobs += given
         state.sent += len(given)
         state.sent_at = made.now
-        fills = made.fills(given[-1].run)
-        if fills and fills(given[-1].task, taker, len(jobs)) and self.build(taker) >= AHEAD_BUILD:
+        run = made.runs.get(given[-1].run)
+        is_long = run and run.is_long and run.is_long(given[-1].task)
+        if is_long and self._free_slots(run, made)(taker) <= 0 and self.build(taker) >= AHEAD_BUILD:
             made.forfeited[taker], state.sent = state.credit, state.granted
         self._note_credit(taker, state)
 

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
-from meshflow.core.dispatch.run_queue import Ranks, RunQueue
+from meshflow.core.dispatch.run_queue import Free, Ranks, RunQueue
 from meshflow.ids import NO_NODE, NodeId, RunId, workflow_of
 
 T = TypeVar("T")
@@ -178,9 +178,9 @@ class JobQueue:
         return next(iter(self.pop_for((taker,))), None)
 
     def pop_for(
-        self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0, *, is_patient: bool = False
+        self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0, free_slots: Free | None = None
     ) -> list[Waiting]:
-        """The next job for each of these takers, as long as there are any. With `is_patient`, they end before a node
+        """The next job for each of these takers, as long as there are any. With `free_slots`, they end before a node
         that should leave the jobs to their homes for now."""
         jobs: list[Waiting] = []
         counts: dict[RunId, int] = {}
@@ -195,8 +195,7 @@ class JobQueue:
                 continue
             share.turn_ends_at = min(share.turn_ends_at, now + _TURN_S)
             before, count = len(line), -(-(len(takers) - len(jobs)) // len(shares))
-            may_wait = is_patient and before == self._count
-            tasks = line.take(takers[len(jobs) : len(jobs) + count], now, is_patient=may_wait)
+            tasks = line.take(takers[len(jobs) : len(jobs) + count], now, free_slots if before == self._count else None)
             if not tasks:
                 self.waits_until = line.waits_until
                 break

@@ -10,7 +10,8 @@ Invariants:
 1. A node gets its own tasks and those without a home, unless the rank of another task is higher by more than its cost,
    that task was passed over `_WINDOW` times, or more than `_WINDOW` tasks that were put first wait at one home.
 2. A node without such tasks takes over the later half of those that came together to the home with the most.
-3. A slot stays idle for a home no longer than moving the inputs would take, and at most `_MAX_PATIENCE_S`.
+3. A slot stays idle for a home no longer than moving the inputs would take, and at most `_MAX_PATIENCE_S`. A node
+   that only asks in advance waits all of this time, because its running tasks will probably bring it own ones.
 4. Behind `_FRONT` tasks, further ones wait in *blocks*, so a million need almost no memory. These can only be removed
    all together, so the owner must check whether a task that it gets is still needed.
 
@@ -20,13 +21,16 @@ Source: stealing half of the work (Hendler and Shavit 2002); delay scheduling (Z
 import heapq
 import math
 from bisect import bisect_left, insort
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 
 from meshflow.ids import NO_NODE, NodeId, RunId
 
 Ranks = Callable[[Sequence[int]], list[float]]
 """The rank of each of these tasks."""
+
+Free = Callable[[NodeId], int]
+"""The number of slots of a node that seem to be free."""
 
 PLANNED = -1
 """In place of the bytes that a task has at its home: it has none yet, but its result will be needed there."""
@@ -127,14 +131,14 @@ class RunQueue:
     # --- adding and removing ---
 
     def add(self, tasks: Sequence[int], home: NodeId, home_bytes: int, *, is_first: bool) -> None:
-        """Add tasks. Those that are put first may wait already, and keep their homes unless they get inputs."""
+        """Add tasks. Those that are put first may wait already, and keep homes that are worth bytes."""
         if home_bytes > 0:
             self._planned_cost_s = max(_LEAST_COST_S, home_bytes / _BYTES_PER_S)
         if is_first:
             stamp = -self._arrive(1)[0]
             places: dict[tuple[NodeId, int], list[int]] = {}
             for task in tasks:
-                keeps = (not home or home_bytes == PLANNED) and task in self._homes
+                keeps = task in self._homes and (not home or self.front[task][4])
                 place = (self._homes[task], self.front[task][4]) if keeps else (home, home_bytes)
                 places.setdefault(place, []).append(task)
                 self.remove(task)
@@ -223,8 +227,8 @@ class RunQueue:
 
     # --- taking ---
 
-    def take(self, takers: Sequence[NodeId], now: float, *, is_patient: bool) -> list[int]:
-        """A task for each of the first takers. With `is_patient`, they end before a node that should leave the tasks to
+    def take(self, takers: Sequence[NodeId], now: float, free_slots: Free | None) -> list[int]:
+        """A task for each of the first takers. With `free_slots`, they end before a node that should leave the tasks to
         their homes for now."""
         free = self._at.get(NO_NODE, [])
         if not self._homes and not free[0][4]:
@@ -234,8 +238,11 @@ class RunQueue:
             self._note_change(NO_NODE)
             return tasks
         tasks = []
+        counts: Counter[NodeId] = Counter()
         for taker in takers[: len(self.front)]:
-            entry = self._choose(taker, now) or self._steal(taker, now, is_patient=is_patient)
+            room = None if free_slots is None else free_slots(taker) - counts[taker]
+            counts[taker] += 1
+            entry = self._choose(taker, now) or self._steal(taker, now, room)
             if entry is None:
                 break
             if entry[4] > 0 and (entry[3] in self._foreign or self._homes.get(entry[3]) != taker):
@@ -267,14 +274,15 @@ class RunQueue:
         is_overdue = passed_count >= _WINDOW and now >= since + _OVERDUE_COSTS * self._cost_s(best)
         return best if best[1] + self._cost_s(best) < near[1] or (is_overdue and best[1] <= near[1]) else near
 
-    def _steal(self, taker: NodeId, now: float, *, is_patient: bool) -> _Entry | None:
-        """The task for a node that has no own ones (invariants 2 and 3)."""
+    def _steal(self, taker: NodeId, now: float, room: int | None) -> _Entry | None:
+        """The task for a node without own ones, and with so many free slots (invariants 2 and 3). None: no waiting."""
         home, start = self._surplus()
         entry, best = self._at[home][start], self._with_home[0]
         if not best[4] or best[1] + self._cost_s(best) < entry[1]:
             entry = best
-        if is_patient and entry[4] > 0:
-            patience_s = min(_MAX_PATIENCE_S, self._cost_s(entry) / len(self._at[self._homes[entry[3]]]))
+        if room is not None and (entry[4] > 0 or (entry[4] and room <= 0)):
+            rivals = len(self._at[self._homes[entry[3]]]) if room > 0 else 1
+            patience_s = min(_MAX_PATIENCE_S, self._cost_s(entry) / rivals)
             self.waits_until = self._idle_since.setdefault(taker, now) + patience_s
             if now < self.waits_until:
                 return None

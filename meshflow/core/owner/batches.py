@@ -20,11 +20,7 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
-    for allotment in dispatcher.assign(
-        now,
-        lambda run: len(dags[run].active) if run in dags else 0,
-        lambda run: dags[run].fills if run in dags else None,
-    ):
+    for allotment in dispatcher.assign(now, lambda run: len(dags[run].active) if run in dags else 0, dags):
         jobs: list[DagJob] = []
         pack_size = 1 if allotment.needs else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}

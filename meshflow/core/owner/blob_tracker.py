@@ -35,6 +35,12 @@ _FEW = 32
 """A run with at most this number of tasks stays on one node if possible, because each further node needs a process for
 it."""
 
+_MEETING_FACTOR = 1.25
+"""The inputs count more on a node with a value that the task's result will meet. Otherwise one task that has run
+elsewhere would draw all later ones there, each with a copy."""
+
+_MAX_PARTNERS = 8
+
 _MAX_AHEAD = 64
 """The number of inputs of a task that a node is told to fetch before it gets the job."""
 
@@ -117,7 +123,10 @@ class BlobTracker:
                 count = self._fold.consumer_count(producer)
                 for node in {value.holder: None} | self._copies.get(value.blob, {}):
                     sizes[node] += value.size_bytes // (count if count > node_count else 1)
-        home = max(sizes, key=lambda node: (sizes[node], node == self.freed), default=NO_NODE)
+        partners = self._fold.partners(task, _MAX_PARTNERS) if len(sizes) > 1 else ()
+        awaited = [self._fold.held[partner].holder for partner in partners if partner in self._fold.held]
+        worth = {node: size * (_MEETING_FACTOR if node in awaited else 1.0) for node, size in sizes.items()}
+        home = max(worth, key=lambda node: (worth[node], node == self.freed), default=NO_NODE)
         return home, sizes[home]
 
     def discard(self, task: int, value: Value) -> None:

@@ -21,11 +21,11 @@ Invariants:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
-from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, Fills, permanent, streaming
+from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, permanent, streaming
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.core.lifetime import needs_after_cut
@@ -275,12 +275,13 @@ class DagOwner:
         return self.log.backlog_count > self._settings.max_backlog
 
     @property
-    def fills(self) -> Fills | None:
-        """For the dispatcher; None: the run has no long tasks."""
-        if (is_long := self._ranking.is_long) is None:
-            return None
-        slots = self._dispatcher.slots
-        return lambda task, node, count: self.active.count_at(node) + count >= slots(node) and is_long(task)
+    def is_long(self) -> Callable[[int], bool] | None:
+        """Whether a task is known to be long; None: none is."""
+        return self._ranking.is_long
+
+    def count_at(self, node: NodeId) -> int:
+        """The number of its tasks on a node."""
+        return self.active.count_at(node)
 
     def is_waiting(self, task: int) -> bool:
         """Whether the task still needs an attempt."""

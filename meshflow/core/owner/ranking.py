@@ -6,7 +6,7 @@ with the claim of a dag run and written with its end, so they need no commit of 
 Invariants:
 1. A run in which no two tasks are ever ready together has no ranks, and pays nothing for them.
 2. Ranks are computed again when durations have changed, but in at most about 2 % of the time. A large dag of equal
-   tasks gets its first ranks by the same rule, unless an earlier run has shown that they are long.
+   tasks gets its first ranks by the same rule, and only if they are not tiny, unless an earlier run has shown that.
 3. Above `_MAX_SIZE`, ranks are not computed, because the node would do nothing else for too long.
 """
 
@@ -31,6 +31,9 @@ _PAUSE_S = 5e-5
 
 _SMALL_SIZE, _SIZE_PER_PAYLOAD = 500, 20
 """The tasks and edges whose ranks cost little beside the start of a run, and beside the pickling of a task."""
+
+_TINY_S = 0.002
+"""Ranks would cost a notable part of tasks with a shorter mean duration."""
 
 _WORTH_S = 0.1
 """The durations of a run are not kept if all its tasks were shorter."""
@@ -66,7 +69,10 @@ class Ranking:
         self._paths: Paths | None = None
         self._has_choice = False
         is_cheap = self._size <= _SMALL_SIZE + _SIZE_PER_PAYLOAD * len(definition.payloads)
-        self._computed_at = -math.inf if is_cheap or earlier or fold.spec.has_needs else math.inf
+        is_wanted = is_cheap or earlier or fold.spec.has_needs
+        self._computed_at = -math.inf if is_wanted else math.inf
+        self._excess_s = math.inf if is_wanted else 0.0
+        """How much longer than tiny ones the tasks have taken before the first ranks."""
 
     @property
     def _size(self) -> int:
@@ -90,20 +96,24 @@ class Ranking:
 
     def note_end(self, end: TaskEnded | PackEnded) -> None:
         """Attempts have ended."""
-        if self._durations is None:
-            return
         if isinstance(end, TaskEnded):
-            self._durations.note_end(end)
-            return
-        for task, started_at, ended_at in zip(end.tasks, end.started_at, end.ended_at, strict=True):
-            self._durations.note(task, ended_at - started_at)
+            if self._durations is None:
+                self._excess_s += end.ended_at - end.started_at - _TINY_S
+            else:
+                self._durations.note_end(end)
+        elif self._durations is None:
+            self._excess_s += end.ended_at[-1] - end.started_at[0] - _TINY_S * len(end.tasks)
+        else:
+            for task, started_at, ended_at in zip(end.tasks, end.started_at, end.ended_at, strict=True):
+                self._durations.note(task, ended_at - started_at)
 
     def update(self, now: float) -> Ranks | None:
         """The new ranks, if it is time for some."""
         if not self._has_choice or (self._durations is not None and not self._durations.is_outdated):
             return None
         self._computed_at = min(self._computed_at, now)
-        if now < self._computed_at + _PAUSE_S * self._size or self._size > _MAX_SIZE or self.paths is None:
+        is_due = self._excess_s > 0 and now >= self._computed_at + _PAUSE_S * self._size
+        if not is_due or self._size > _MAX_SIZE or self.paths is None:
             return None
         durations = self._durations = self._durations or Durations(self._fold, self._earlier)
         durations.update()

@@ -18,8 +18,9 @@ _GUESS_S = 0.1
 _SHORTEST_S, _LONGEST_S = 0.002, 1e8
 """The limits of a measurement, which may be nonsense, because clocks are changed."""
 
-_NOISE_SHARE, _NOISE_S = 0.2, 0.02
-"""Smaller differences between a task and its kind are not remembered, so similar tasks keep their order."""
+_NOISE_SHARE, _NOISE_S = 0.2, 0.1
+"""Smaller differences between a task and its kind are not remembered, so similar tasks keep their order and their
+homes. The first task of a process is slower by about so much."""
 
 _TRUST = 0.9
 """The part of a task's difference from its kind that is expected again. Its data may be other data next time."""

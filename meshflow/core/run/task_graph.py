@@ -97,6 +97,11 @@ class TaskGraph:
         own = self._children[task][:most]
         return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
 
+    def partners(self, task: int, most: int) -> list[int]:
+        """Some other tasks whose values will meet that of this one, in a task with at most so many parents."""
+        lists = [self._parents[consumer] for consumer in self.first_consumers(task, most)]
+        return [parent for parents in lists if len(parents) <= most for parent, _ in parents if parent != task]
+
     def followed(self, task: int) -> Sequence[int]:
         """The parents whose instances a mapped task follows, or will follow if it is split now."""
         if task in self._instances:
