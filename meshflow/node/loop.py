@@ -127,6 +127,7 @@ class NodeLoop:
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
         self._storage = storage(self._store_state)
+        self._value_files = value_files
         self._large = LargeValues(self._storage, node.backlog, loop, value_files)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
@@ -476,6 +477,10 @@ class NodeLoop:
             case signals.FETCH_DATA, {"key": str(key), "size_bytes": int(size_bytes), "inbox": str(inbox)}:
                 answer = partial(self._supervisor.answer, attempt, call, None)
                 self._blobs.hand_over(attempt.run, Value(b"", key, size_bytes), NodeId(inbox), answer)
+                return
+            case signals.FIND_FILES, _:
+                files = self._value_files()
+                self._supervisor.answer(attempt, call, None if files is None else bytes(files.folder))
                 return
         if too_large := size_error(len(data or b""), self._max_value_bytes):
             self._supervisor.answer(attempt, call, None, f"the data {too_large}")

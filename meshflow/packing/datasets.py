@@ -1,6 +1,7 @@
 """The data that tasks pass to each other (`models/task_data.py`) as bytes, and back."""
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from meshflow.errors import PickleFailed
@@ -83,21 +84,17 @@ def _is_row_with_files(flat: object) -> bool:
     return True
 
 
-def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryFile:
-    """The result of a task as bytes, or as a memory file if it is large. `may_move`: the memory file may be a
-    `MovingFile`.
+def dump_data(data: MultiTaskData, *, move_to: Callable[[int], MemoryFile | None] | None = None) -> bytes | MemoryFile:
+    """The result of a task as bytes, or as a memory file if it is large. With `move_to`, the memory file may be a
+    `MovingFile`, for which it returns a file of the given size; None: one in memory.
 
     Raises:
         PickleFailed: as `dump_inline`.
     """
-    simple = _dump_simple(data)
+    simple, movable = _dump_simple(data), None if move_to is None else data
     if simple is None:
-        return to_bytes_or_file(*_dump_parts(data, LARGE_BYTES), pooled_file, data if may_move else None)
-    return (
-        simple
-        if len(simple) <= LARGE_BYTES
-        else to_bytes_or_file([simple], [], write_memory_file, data if may_move else None)
-    )
+        return to_bytes_or_file(*_dump_parts(data, LARGE_BYTES), pooled_file, movable, move_to)
+    return simple if len(simple) <= LARGE_BYTES else to_bytes_or_file([simple], [], write_memory_file, movable, move_to)
 
 
 def load_data(data: bytes | MemoryFile) -> MultiTaskData:

@@ -77,14 +77,14 @@ _received: "WeakKeyDictionary[MemoryFile, ReceivedFile]" = WeakKeyDictionary()
 
 class MovingFile(MemoryFile):
     """A memory file that is complete after `copy.finish()`. Before that call, its maker drops all references to the
-    value.
+    value. `file` is the one to fill; None: a new one in memory.
 
     Raises:
         OSError: there is no descriptor or memory for it.
     """
 
-    def __init__(self, pieces: Sequence[Large], value: object) -> None:
-        file = write_memory_file([])
+    def __init__(self, pieces: Sequence[Large], value: object, file: MemoryFile | None = None) -> None:
+        file = file or write_memory_file([])
         super().__init__(file.fileno, sum(map(len, pieces)), whole=file)
         self.copy = Move(self.fileno, pieces, value)
 
@@ -309,15 +309,17 @@ def to_bytes_or_file(
     large: Sequence[Large],
     fill: Callable[[Sequence[Large]], MemoryFile],
     movable: object = None,
+    target: Callable[[int], MemoryFile | None] | None = None,
 ) -> bytes | MemoryFile:
-    """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `MovingFile`."""
+    """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `MovingFile`,
+    whose file `target` returns for a size."""
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
         return b"".join(parts)
     pieces = pieces_of(parts, large)
-    if movable is not None and sum(map(len, pieces)) >= HUGE_BYTES:
-        return MovingFile(pieces, movable)
+    if movable is not None and (size_bytes := sum(map(len, pieces))) >= HUGE_BYTES:
+        return MovingFile(pieces, movable, target(size_bytes) if target else None)
     if MemoryFile.open_count < _MAX_OPEN:
         with suppress(OSError):  # No descriptors are left.
             return fill(pieces)

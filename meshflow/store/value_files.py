@@ -22,6 +22,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.parts import Steps
 from meshflow.protocol.requests import FindFile, PutFile
+from meshflow.system import linux
 from meshflow.system.durable_files import sync_folder
 from meshflow.system.memory_file import MemoryFile
 
@@ -38,6 +39,20 @@ _PIECE_BYTES = 32 * 1024 * 1024
 def size_of(name: str) -> int:
     """The size of the value in the file with this name; -1: it is no such name."""
     return int(found[1]) if (found := _NAME.fullmatch(name)) else -1
+
+
+def new_draft(folder: Path, size_bytes: int) -> MemoryFile:
+    """A file without a name in the folder of a store's files, with room for a value. If its writer opens it again only
+    for reading, `ValueFiles.write` takes it without a copy.
+
+    Raises:
+        OSError: the disk has no room for it, or has no such files.
+    """
+    folder.mkdir(mode=0o700, exist_ok=True)
+    file = MemoryFile(os.open(folder, os.O_RDWR | linux.O_TMPFILE, 0o400), size_bytes)
+    _check_room(file)
+    os.posix_fallocate(file.fileno, 0, size_bytes)
+    return file
 
 
 class ValueFiles:
@@ -68,13 +83,13 @@ class ValueFiles:
         """
         self.folder.mkdir(mode=0o700, exist_ok=True)
         path = self.folder / f"{len(value)}-{os.urandom(16).hex()}"
-        file = MemoryFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400), len(value))
+        draft = _name_draft(value, path)
+        file = draft or MemoryFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400), len(value))
         try:
-            fcntl.flock(file.fileno, fcntl.LOCK_EX)
-            disk = os.fstatvfs(file.fileno)
-            if disk.f_bavail * disk.f_frsize < len(value) + RESERVED_BYTES:
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            _copy(value, file.fileno)
+            if file is not draft:
+                fcntl.flock(file.fileno, fcntl.LOCK_EX)
+                _check_room(file)
+                _copy(value, file.fileno)
             os.fsync(file.fileno)
         except BaseException:
             path.unlink(missing_ok=True)
@@ -131,6 +146,24 @@ def _locked(path: Path, operation: int) -> Iterator[None]:
         yield
     finally:
         os.close(fileno)
+
+
+def _check_room(file: MemoryFile) -> None:
+    disk = os.fstatvfs(file.fileno)
+    if disk.f_bavail * disk.f_frsize < len(file) + RESERVED_BYTES:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _name_draft(value: MemoryFile, path: Path) -> MemoryFile | None:
+    """Give the file of a value this name, and return it locked; None: it is no complete draft on this disk."""
+    status, mode = os.fstat(value.fileno), fcntl.fcntl(value.fileno, fcntl.F_GETFL) & os.O_ACCMODE
+    if (status.st_nlink, status.st_size, mode) == (0, len(value), os.O_RDONLY):
+        with suppress(OSError):
+            file = MemoryFile(os.open(source := f"/proc/self/fd/{value.fileno}", os.O_RDONLY), len(value))
+            fcntl.flock(file.fileno, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.link(source, path, src_dir_fd=file.fileno)  # Only with a descriptor does Python follow the link.
+            return file
+    return None
 
 
 def _copy(value: MemoryFile, fileno: int) -> None:

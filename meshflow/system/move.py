@@ -1,4 +1,4 @@
-"""Moves large data of this process into a file in memory, without holding the data and its copy at the same time.
+"""Moves large data of this process into a file, without holding the data and its copy at the same time.
 
 The caller drops its references to the data. The data is then written piece by piece, and the pages of each piece are
 released, but only where this cannot affect anybody:
@@ -171,7 +171,7 @@ class _Fork:
             self._end(must_kill=not answer)
         if answer != _DONE:
             why = os.strerror(answer[0]) if answer else "the process that wrote it was killed"
-            raise MemoryError(f"the result cannot be written to a file in memory: {why}")
+            raise MemoryError(f"the result cannot be written to its file: {why}")
 
     def _end(self, *, must_kill: bool) -> None:
         pid, self._pid = self._pid, 0
@@ -240,6 +240,7 @@ def _write(fileno: int, chunks: Sequence[_Chunk]) -> None:
         count = 0
         while count < len(data):
             count += os.pwrite(fileno, data[count:], offset + count)
+        os.posix_fadvise(fileno, offset, count, os.POSIX_FADV_DONTNEED)  # A disk begins with it while the rest follows.
 
 
 class _PrivateMemory:

@@ -1,5 +1,6 @@
 """Large values in files beside the embedded store: they answer as blobs do, and go only when nothing needs them."""
 
+import os
 import random
 import signal
 import sqlite3
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.ids import RunId
+from meshflow.pickling.file_pool import reopen
 from meshflow.protocol import parts
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CopyBlob, CreateRun, GetBlob, PutFile, RemoveDocument, RemoveRun
@@ -23,8 +25,8 @@ from meshflow.store.memory import MemoryStore
 from meshflow.store.sqlite import SqliteStore
 from meshflow.store.sqlite_export import export_file
 from meshflow.store.sqlite_move import moving
-from meshflow.store.value_files import ValueFiles
-from meshflow.system.memory_file import write_memory_file
+from meshflow.store.value_files import ValueFiles, new_draft
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from tests.skips import STRESS
 
 RUN, OTHER = RunId("0123456789abcdef01234567"), RunId("76543210fedcba9876543210")
@@ -193,3 +195,15 @@ def test_a_kill_at_any_point_leaves_the_whole_value_or_nothing(store: Store, pat
             break
         outcomes.add(read(store))
     assert (code, read(store), outcomes) == (0, VALUE, {None, VALUE})
+
+
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_a_draft_is_taken_without_a_copy_once_it_is_read_only(store: Store, path: Path, is_complete: bool) -> None:
+    files = ValueFiles(path)
+    draft = new_draft(files.folder, len(VALUE))
+    os.pwrite(draft.fileno, VALUE, 0)
+    value = MemoryFile(reopen(draft.fileno, os.O_RDONLY), len(VALUE)) if is_complete else draft
+    name, file = files.write(value)
+    files.collect(())
+    assert store.perform([PutFile(OTHER, KEY, name), GetBlob(OTHER, KEY)]) == [True, VALUE]
+    assert os.path.sameopenfile(file.fileno, draft.fileno) == is_complete

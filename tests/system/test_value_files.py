@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.pickling.buffers import HUGE_BYTES
 from meshflow.protocol.records import State
 from meshflow.store.value_files import RESERVED_BYTES
 from tests.skips import STRESS, need_lab
@@ -52,10 +53,11 @@ def test_a_file_serves_a_retry_outlives_the_first_run_and_comes_back_from_a_back
 
 
 @STRESS
-def test_a_node_that_is_killed_while_it_writes_leaves_no_file_and_loses_no_result(mesh: RealMesh) -> None:
+@pytest.mark.parametrize("options", ["", "timeout=600"], ids=["draft", "copy"])
+def test_a_node_that_is_killed_while_it_writes_leaves_no_file_and_loses_no_result(mesh: RealMesh, options: str) -> None:
     state, size = mesh.folder / "state", 15 * SIZE
-    run = started(mesh).submit(flow(mesh, size, result="make()")).id
-    eventually(lambda: files(state), "the file is begun")
+    run = started(mesh).submit(flow(mesh, size, options, result="make()")).id
+    eventually(lambda: files(state), "the file has its name")
     mesh.kill("a")
     with started(mesh).connect() as client:
         assert zlib.crc32(client.run(run).result()) == checksum(size)
@@ -82,3 +84,20 @@ def test_a_result_of_another_host_becomes_a_file(pair: tuple[RealMesh, RealMesh]
     ran = first.cli("submit", "--wait", str(flow(first, SIZE, "persist=True")))
     assert ran.returncode == 0, ran.stderr
     assert [each.stat().st_size // SIZE for each in files(first.folder / "state")] == [1]
+
+
+@STRESS
+def test_a_task_writes_its_huge_result_to_the_store_itself(mesh: RealMesh) -> None:
+    run = started(mesh).submit(flow(mesh, HUGE_BYTES, result="make()"))
+    assert (zlib.crc32(run.result()), len(files(mesh.folder / "state"))) == (checksum(HUGE_BYTES), 1)
+    counts = dict(line.split(": ") for line in Path(f"/proc/{mesh.pid('a')}/io").read_text().splitlines())
+    assert int(counts["wchar"]) < HUGE_BYTES // 2
+
+
+@STRESS
+def test_a_huge_result_waits_in_memory_if_the_disk_has_no_room_for_its_draft(make_mesh: MakeMesh, disk: Path) -> None:
+    mesh = started(make_mesh(environment={"MESHFLOW_STATE_DIR": str(disk / "state")}))
+    run = mesh.submit(flow(mesh, HUGE_BYTES + 2 * SIZE, result="make()"))
+    eventually(lambda: "the disk is full; make room" in mesh.logs(), "the node says why")
+    subprocess.run(["mount", "-o", f"remount,size={RESERVED_BYTES + 3 * HUGE_BYTES}", str(disk)], check=True)
+    assert (zlib.crc32(run.result()), made_count(mesh)) == (checksum(HUGE_BYTES + 2 * SIZE), 1)

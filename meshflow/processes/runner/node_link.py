@@ -18,10 +18,11 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import starmap
+from pathlib import Path
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
-from meshflow.core.worker.signals import FETCH_DATA, LEND_SLOT, RECLAIM_SLOT
+from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import NodeId, RunId
@@ -49,6 +50,7 @@ from meshflow.processes.ipc.pack_results import ResultBuffer
 from meshflow.processes.runner import code_folder
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.client_messages import StoreAnswers
+from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
@@ -232,6 +234,18 @@ class NodeLink:
             peer = handover.accept(listener)
         received = None if peer is None else handover.receive(peer)
         return None if received is None else received[1]
+
+    def result_file(self, job: SingleJob, size_bytes: int) -> MemoryFile | None:
+        """A file for the running task's huge result that the store takes without a copy; None: there is none. A task
+        with a timeout gets none, because the time of the disk would count."""
+        from meshflow.store.value_files import new_draft  # Few tasks need it.
+
+        if job.persist and job.timeout_s is None:
+            (folder,) = self.ask(self._number, SignalRequest, FIND_FILES, wire.encode_value({}), None).answers
+            with suppress(OSError):
+                file = new_draft(Path(os.fsdecode(folder)), size_bytes) if isinstance(folder, bytes) else None
+                return None if file is None or file.is_in_memory else file
+        return None
 
     def send_store_request(self, number: int, request: StoreRequest) -> None:
         """Send a request to the store, without waiting for an answer.

@@ -45,6 +45,7 @@ from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, random_streams
+from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
@@ -453,10 +454,13 @@ class TaskRunner:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
-        value = datasets.dump_data(action.data, may_move=True)
+        value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job))
         if isinstance(value, buffers.MovingFile):
             del action, raised
             value.copy.finish()
+            if not value.is_in_memory:
+                os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
+                value = MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
         outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
         if entry is not None:
             entry.save(outcome)

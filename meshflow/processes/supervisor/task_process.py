@@ -259,8 +259,9 @@ class TaskProcess:
             self._begin(self.assignments[0])
 
     def large_value(self, ended: TaskEnded) -> MemoryFile:
-        """The large result of a task that has ended. It is in a file that nobody can change any more, or in one that
-        the process lends, and fills again when no other process has it (`pickling/file_pool.py`).
+        """The large result of a task that has ended. It is in a file that nobody can change any more, in a draft
+        for the store, or in one that the process lends, and fills again when no other process has it
+        (`pickling/file_pool.py`).
 
         Raises:
             PeerError: there is no such file.
@@ -268,7 +269,7 @@ class TaskProcess:
         filenos = self._jobs.returned_files(ended.number)
         files = [MemoryFile(fileno, ended.file_bytes) for fileno in filenos]  # Unused memory files close their files.
         try:
-            if len(files) == 1 and files[0].is_in_memory and os.fstat(filenos[0]).st_size >= ended.file_bytes:
+            if len(files) == 1 and os.fstat(filenos[0]).st_size >= ended.file_bytes:
                 if fcntl.fcntl(filenos[0], fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
                     fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
                 return files[0]
