@@ -1,10 +1,9 @@
 """The program of `test_across_hosts.py`. Each case computes something on the mesh and in plain Python, and compares.
 
-It reads the name of a case and a seed from each line of its input, and answers with a line: the traceback, or nothing.
+Its arguments are a folder that all hosts see, the first word of the names of some cases, and a seed.
 """
 
 import hashlib
-import json
 import operator
 import random
 import socket
@@ -301,8 +300,8 @@ def joblib_for_scikit_learn(seed):
     np.testing.assert_allclose(found, score())
 
 
-GRAPHS = {each.__name__: each for each in (graph_as_workflow, graph_as_calls)}
-OPERATIONS = {
+CASES = {
+    **{each.__name__: each for each in (graph_as_workflow, graph_as_calls)},
     **{f"array_{name}": partial(array_case, each) for name, each in ARRAYS.items()},
     **{each.__name__: each for each in (array_with_default_chunks, array_to_zarr, array_into_memory)},
     **{f"frame_{name}": partial(frame_case, each, False) for name, each in FRAMES.items()},
@@ -315,11 +314,10 @@ OPERATIONS = {
 
 if __name__ == "__main__":
     dask.config.set(scheduler=get)
-    for line in sys.stdin:
-        name, seed = line.split()
+    for name in [name for name in CASES if name.startswith(sys.argv[2])]:
         try:
-            (GRAPHS | OPERATIONS)[name](int(seed))
+            CASES[name](int(sys.argv[3]))
         except Exception:
-            print(json.dumps(traceback.format_exc()), flush=True)
+            print(f"{name} has failed:", traceback.format_exc())
         else:
-            print(json.dumps(""), flush=True)
+            print(name, "is right")

@@ -1,16 +1,17 @@
 """Random graphs, and operations of Dask, xarray and joblib, give on several hosts what they give in plain Python.
 
 The hosts share no home and no `/tmp`, and the program runs on one without a node. `across_hosts.py` has the cases.
+It is not imported here, because `dask.dataframe` changes the options of pandas for the whole process.
 """
 
-import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
-from meshflow.testing.lab.nodes import running_mesh
+from meshflow.testing.lab.nodes import LabMesh, running_mesh
 from tests.patience import IS_LONG
 from tests.skips import STRESS, need_lab, needs_library
 
@@ -18,49 +19,31 @@ for _library in ("netCDF4", "pandas", "pyarrow", "sklearn", "xarray", "zarr"):
     if find_spec(_library) is None:
         pytest.skip(needs_library(_library), allow_module_level=True)
 
-from tests.system import across_hosts  # noqa: E402
-
 pytestmark = [pytest.mark.system, STRESS]
 
-Check = Callable[[str, int], None]
+PROGRAM = Path(__file__).with_name("across_hosts.py")
+SEED_COUNTS = {"graph": 3, "array": 1, "frame": 1, "bag": 1, "dataset": 1, "joblib": 1}
 
 
 @pytest.fixture(scope="module")
-def check(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Check]:
-    """Runs a case with a seed. A program that has crashed or hangs is replaced for the next case."""
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMesh]:
     need_lab()
     with running_mesh(tmp_path_factory.mktemp("across"), [1, 2, 1]) as mesh:
-        host, programs = mesh.lab.hosts["program"], []
-
-        def end() -> None:
-            with programs.pop() as program:
-                program.kill()
-
-        def run(name: str, seed: int) -> None:
-            if not programs:
-                command = (host.python, "-P", across_hosts.__file__, mesh.lab.folder)
-                programs.append(host.start(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
-            try:
-                print(name, seed, file=programs[0].stdin, flush=True)
-                problem = json.loads(programs[0].stdout.readline())
-            except BaseException:
-                end()
-                raise
-            if problem:
-                pytest.fail(problem, pytrace=False)
-
-        yield run
-        if programs:
-            end()
+        yield mesh
 
 
-@pytest.mark.parametrize("seed", range(30 if IS_LONG else 3))
-@pytest.mark.parametrize("name", across_hosts.GRAPHS)
-def test_a_random_graph_has_the_values_of_plain_python(check: Check, name: str, seed: int) -> None:
-    check(name, seed)
-
-
-@pytest.mark.parametrize("seed", range(5 if IS_LONG else 1))
-@pytest.mark.parametrize("name", across_hosts.OPERATIONS)
-def test_an_operation_has_the_result_of_plain_python(check: Check, name: str, seed: int) -> None:
-    check(name, seed)
+@pytest.mark.parametrize(
+    ("kind", "seed"),
+    [(kind, seed) for kind, count in SEED_COUNTS.items() for seed in range(count * (10 if IS_LONG else 1))],
+)
+def test_the_mesh_computes_what_plain_python_computes(mesh: LabMesh, kind: str, seed: int) -> None:
+    host = mesh.lab.hosts["program"]
+    command = (host.python, "-P", PROGRAM, mesh.lab.folder, kind, str(seed))
+    with host.start(*command, stdout=subprocess.PIPE, text=True) as program:
+        try:
+            verdicts = program.communicate()[0].splitlines()
+        finally:
+            program.kill()
+    assert program.returncode == 0
+    assert verdicts
+    assert all(line.endswith(" is right") for line in verdicts), "\n".join(verdicts)
