@@ -1,7 +1,7 @@
 """How fast do large results get from task to task, and what memory does that take?
 
 On one host: from the end of the task that makes an array to the first look at it by the next, in another node.
-Between two hosts, which are network namespaces: a value of 100 MB from a file in memory into another, over a plain TCP
+Between two hosts of a lab, without limits: a value of 100 MB from a file in memory into another, over a plain TCP
 socket, over the connections that MeshFlow makes for it, and by pyzmq with CURVE.
 
 The flow is of more data than the nodes have memory: `python -m benchmarks.blobs --flow 10000` sends 10 GB through three
@@ -12,12 +12,12 @@ import argparse
 import os
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from benchmarks.hosts import open_hosts, why_not
 from benchmarks.measure import ROOT, Figure, Report, answer, seconds_of
 from benchmarks.mesh import WORKFLOWS
 from benchmarks.peer.sending import OURS, WAYS
@@ -25,6 +25,7 @@ from meshflow.client.client import Client
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.config.config import Config
 from meshflow.protocol.records import State
+from meshflow.testing.lab.hosts import Lab, unavailable_reason
 
 MB = 1_000_000
 RUNS = 5
@@ -44,7 +45,7 @@ def measure(flow_mb: int = 1_000) -> Report:
         for size in (8, 100)
     ]
     skipped = []
-    if reason := why_not():
+    if reason := unavailable_reason():
         skipped.append(f"between two hosts: {reason}")
     else:
         figures += _between_hosts(100 * MB)
@@ -74,18 +75,18 @@ def _next_task(size_bytes: int, preload: list[str]) -> tuple[float, ...]:
 
 def _between_hosts(size_bytes: int) -> list[Figure]:
     values: dict[str, list[float]] = {way: [] for way in WAYS}
-    with open_hosts(2) as hosts:
-        near, far = hosts.places
+    with tempfile.TemporaryDirectory() as folder, Lab(Path(folder)) as lab:
+        near, far = lab.add_host("near"), lab.add_host("far")
+        near.unlimit()
+        far.unlimit()
         for _ in range(RUNS):
             for way in WAYS:  # In turns, for the machine may be slower at one time than at another.
                 command = [sys.executable, "-m", "benchmarks.peer.sending", way, str(size_bytes)]
-                with subprocess.Popen(
-                    [*far.prefix, *command, "", far.address], stdout=subprocess.PIPE, cwd=ROOT
-                ) as sender:
+                with subprocess.Popen([*far.prefix, *command, "", far.ip], stdout=subprocess.PIPE, cwd=ROOT) as sender:
                     assert sender.stdout is not None
                     where = sender.stdout.readline().decode().strip()
                     done = subprocess.run(
-                        [*near.prefix, *command, where, far.address], capture_output=True, check=True, cwd=ROOT
+                        [*near.prefix, *command, where, far.ip], capture_output=True, check=True, cwd=ROOT
                     )
                 values[way].append(size_bytes / MB / float(done.stdout))
     return [Figure(f"{size_bytes // MB} MB between hosts, {way}", "MB/s", tuple(got)) for way, got in values.items()]

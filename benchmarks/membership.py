@@ -1,6 +1,6 @@
 """How soon is a node known to be dead, and are live ones ever taken for it?
 
-Ten nodes of ten hosts (network namespaces on a bridge), with the settings that nodes have when nobody says anything
+Ten nodes of ten hosts in a lab, with the settings that nodes have when nobody says anything
 else. A node is killed with `kill -9`, or all that goes to and from its host is dropped, until every other node has
 logged that it is dead; then it is started or let through again. After that nothing is done to the nodes for some
 minutes but to keep the machine busy, and their verdicts on each other are counted: each is wrong.
@@ -14,15 +14,16 @@ import random
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.hosts import LOOPBACK, Hosts, Place, open_hosts, why_not
 from benchmarks.measure import Figure, Report, answer, percentile
 from benchmarks.mesh import WORKFLOWS
 from benchmarks.watched import DIED, SUSPECTED, WatchedMesh, watched_mesh
+from meshflow.testing.lab.hosts import Host, Lab, unavailable_reason
 
 NODES = 10
 KILLS = CUTS = 30
@@ -40,15 +41,17 @@ _BUSY = "while True: pass"
 
 def measure(kills: int = KILLS, cuts: int = CUTS, minutes: float = MINUTES) -> Report:
     """All in one mesh; without root on loopback, where no host can be cut off."""
-    reason = why_not()
+    reason = unavailable_reason()
     rng = random.Random(1)
     with ExitStack() as stack:
-        hosts = None if reason else stack.enter_context(open_hosts(NODES))
-        mesh = stack.enter_context(watched_mesh(hosts.places if hosts else [LOOPBACK] * NODES))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        lab = stack.enter_context(Lab(folder, is_isolated=not reason))
+        hosts = [lab.add_host(f"host{number}") for number in range(NODES)]
+        mesh = stack.enter_context(watched_mesh(hosts, folder))
         figures = _times("kill -9", "< 1", [_kill_s(mesh, number % NODES, rng) for number in range(kills)])
-        if hosts:
+        if not reason:
             figures += _cut_off(mesh, hosts, cuts, rng)
-        figures += _false_verdicts(mesh, hosts.here if hosts else LOOPBACK, minutes)
+        figures += _false_verdicts(mesh, hosts[-1], minutes)
     skipped = (f"hosts of their own and their cutting off: {reason}; all nodes were on loopback",) if reason else ()
     return Report(
         "How soon is a node known to be dead, and are live ones ever taken for it?", tuple(figures), {}, skipped
@@ -86,7 +89,7 @@ def _await_known(mesh: WatchedMesh, victim: str, observers: Sequence[str]) -> fl
 # --- silence ---
 
 
-def _cut_off(mesh: WatchedMesh, hosts: Hosts, count: int, rng: random.Random) -> list[Figure]:
+def _cut_off(mesh: WatchedMesh, hosts: Sequence[Host], count: int, rng: random.Random) -> list[Figure]:
     seconds, healing, wrong = [], [], 0
     for number in range(count):
         mesh.told.clear()
@@ -95,11 +98,11 @@ def _cut_off(mesh: WatchedMesh, hosts: Hosts, count: int, rng: random.Random) ->
         victim = mesh.name_at(host)
         others = [name for name in mesh.names() if name != victim]
         cut_at = time.monotonic()
-        hosts.cut(host)
+        hosts[host].connect(is_on=False)
         seconds.append(_await_known(mesh, victim, others) - cut_at)
         mesh.watch(_APART_S)
         healed_at = time.monotonic()
-        hosts.heal(host)
+        hosts[host].connect(is_on=True)
         mesh.await_that("all know each other again", mesh.all_see_all)
         healing.append(time.monotonic() - healed_at)
         mesh.watch(1.0)
@@ -116,7 +119,7 @@ def _cut_off(mesh: WatchedMesh, hosts: Hosts, count: int, rng: random.Random) ->
 # --- verdicts on the living ---
 
 
-def _false_verdicts(mesh: WatchedMesh, here: Place, minutes: float) -> list[Figure]:
+def _false_verdicts(mesh: WatchedMesh, here: Host, minutes: float) -> list[Figure]:
     """First with a task that holds the lock of its interpreter, then with a slow node besides."""
     if not minutes:
         return []

@@ -8,11 +8,9 @@ early.
 import os
 import re
 import selectors
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -20,8 +18,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.hosts import Place
 from benchmarks.measure import ROOT
+from meshflow.testing.lab.hosts import Host
 
 JOINED, SUSPECTED, DIED = "a node has joined", "a node does not answer", "a node is dead"
 """What a node logs of another."""
@@ -64,7 +62,7 @@ class WatchedMesh:
     """One node per place, of the settings that nodes have when nobody says anything else. Folders are shared, as by
     hosts with a common disk, so that killing one of them takes no store away."""
 
-    def __init__(self, folder: Path, places: Sequence[Place]) -> None:
+    def __init__(self, folder: Path, places: Sequence[Host]) -> None:
         self.told: list[Told] = []
         self._places = places
         self._folder = folder
@@ -96,7 +94,7 @@ class WatchedMesh:
         self._start_count += 1
         name = f"host{number}-{self._start_count}"
         place = self._places[number]
-        node = ["node", "--until-eof", "--name", name, "--slots", "1", "--bind", place.address]
+        node = ["node", "--until-eof", "--name", name, "--slots", "1", "--bind", place.ip]
         process = subprocess.Popen(
             self._command(place, *node),
             stdin=subprocess.PIPE,
@@ -119,7 +117,7 @@ class WatchedMesh:
         self._let_go(node)
         return at
 
-    def run(self, place: Place, *arguments: str) -> None:
+    def run(self, place: Host, *arguments: str) -> None:
         """Run `meshflow` with these arguments to its end.
 
         Raises:
@@ -144,7 +142,7 @@ class WatchedMesh:
         self._nodes.clear()
         self._selector.close()
 
-    def _command(self, place: Place, *arguments: str) -> list[str]:
+    def _command(self, place: Host, *arguments: str) -> list[str]:
         return [*place.prefix, sys.executable, "-P", "-m", "meshflow", *arguments]
 
     def _let_go(self, node: _Node) -> None:
@@ -216,14 +214,13 @@ class WatchedMesh:
 
 
 @contextmanager
-def watched_mesh(places: Sequence[Place]) -> Iterator[WatchedMesh]:
-    """A mesh of one node per place, who all know each other; ended, and its folders removed, whatever happens."""
+def watched_mesh(places: Sequence[Host], folder: Path) -> Iterator[WatchedMesh]:
+    """A mesh of one node per place, who all know each other; ended whatever happens. All see `folder`."""
 
     def stop(number: int, frame: object) -> None:
         raise SystemExit(128 + number)
 
     before = signal.signal(signal.SIGTERM, stop)
-    folder = Path(tempfile.mkdtemp(prefix="meshflow-"))
     mesh = WatchedMesh(folder, places)
     try:
         mesh.run(places[0], "key", "make")
@@ -233,5 +230,4 @@ def watched_mesh(places: Sequence[Place]) -> Iterator[WatchedMesh]:
         yield mesh
     finally:
         mesh.close()
-        shutil.rmtree(folder, ignore_errors=True)
         signal.signal(signal.SIGTERM, before)

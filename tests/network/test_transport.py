@@ -17,7 +17,7 @@ from meshflow.network.transport import Transport
 from meshflow.protocol.client_messages import AskStatus, Draining, StoreAnswers
 from meshflow.protocol.messages import Message, Probe, ProbeAck, SignalAnswer
 from meshflow.store.remote import ANSWERS_TOO_LARGE
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.network.loopback import KEY, LAST_WORDS, LOOPBACK, SETTINGS, Loopback, descriptor_count, node_id, number_of
 from tests.patience import PATIENCE_S
 

@@ -22,7 +22,7 @@ from meshflow.network.transport import Transport
 from meshflow.protocol.client_messages import AskStatus, Draining
 from meshflow.protocol.messages import Probe, ProbeAck
 from meshflow.protocol.wire import PROTOCOL_VERSION, ProtocolMismatch, encode_message
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.network.loopback import HASTY, KEY, OTHER_KEY, SETTINGS, Loopback, descriptor_count, node_id
 from tests.patience import PATIENCE_S, promised
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pymongo
 
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.patience import PATIENCE_S
 
 

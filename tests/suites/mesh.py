@@ -15,7 +15,7 @@ from typing import Any, Self
 
 import redis
 
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.patience import PATIENCE_S
 
 

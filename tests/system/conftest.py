@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.testing.lab.hosts import Lab
+from meshflow.testing.lab.hosts import Host, Lab
 from tests.skips import need_lab
 from tests.system.network import ADDRESSES, hosts, three_hosts
 from tests.system.real_mesh import RealMesh, running
@@ -92,11 +92,9 @@ def mesh(make_mesh: MakeMesh) -> RealMesh:
 
 
 @pytest.fixture
-def pair(hosts: list[str], make_mesh: MakeMesh) -> tuple[RealMesh, RealMesh]:
+def pair(hosts: list[Host], make_mesh: MakeMesh) -> tuple[RealMesh, RealMesh]:
     """A node that drives and has the store on the first host, and one that works on the second."""
-    first, second = (
-        make_mesh(side, prefix=["ip", "netns", "exec", name]) for side, name in zip("ab", hosts, strict=True)
-    )
+    first, second = (make_mesh(host.name, prefix=host.prefix) for host in hosts)
     made = first.cli("key", "make")
     assert made.returncode == 0, made.stderr
     key = second.folder / "mesh.key"

@@ -74,7 +74,7 @@ def is_running(pid: int) -> bool:
 class RealMesh:
     """The nodes of one host, or of what passes for one: its folders, and how its programs are started.
 
-    `prefix` goes before every command (`ip netns exec ...`); `environment` adds to what the mesh needs itself, and
+    `prefix` goes before every command (that of a lab's host); `environment` adds to what the mesh needs itself, and
     `program` is what to start Python with instead of `-m meshflow`.
     """
 
@@ -86,7 +86,7 @@ class RealMesh:
         environment: dict[str, str] | None = None,
         program: Sequence[str] = ("-m", "meshflow"),
     ) -> None:
-        self.folder = folder
+        self.folder, self.prefix = folder, prefix
         self.work = folder / "work"
         self.command = [*prefix, sys.executable, "-P", *program]
         """How `meshflow` is started on this host."""

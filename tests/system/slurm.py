@@ -1,7 +1,6 @@
-"""A real Slurm on two hosts that are network namespaces: `slurmctld` on the login host, and `slurmd` on the other.
+"""A real Slurm on two hosts of a lab: `slurmctld` on the login host, and `slurmd` on the other.
 
-It has its own configuration, key and folders. Each host's processes are in a process namespace that ends with a pipe of
-this process, so that no daemon or job outlives the tests.
+It has its own configuration, key and folders. No daemon or job outlives the cluster.
 """
 
 import os
@@ -9,19 +8,20 @@ import secrets
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
+from meshflow.testing.lab.hosts import Host, Lab
 from tests.patience import PATIENCE_S
 from tests.skips import needs
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import eventually
 
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin"
-_PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "squeue", "scancel", "unshare")
+_PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "squeue", "scancel")
 
 _CONFIGURATION = """\
 ClusterName=test
@@ -60,11 +60,11 @@ if rm {folder}/{name}.hangs 2>/dev/null; then while [ -d {folder} ]; do sleep 1;
 
 
 class Slurm:
-    """The cluster whose login host is the namespace `login`."""
+    """The cluster whose login host is `login`."""
 
-    def __init__(self, folder: Path, login: str) -> None:
+    def __init__(self, folder: Path, login: Host) -> None:
         self.folder = folder
-        self.prefix = ["ip", "netns", "exec", login]
+        self.prefix = login.prefix
         """What goes before a command on the login host."""
         self._own = {"SLURM_CONF": str(folder / "slurm.conf"), "PATH": _PATH}
         self.environment = {**self._own, "PATH": f"{folder / 'bin'}:{_PATH}"}
@@ -100,12 +100,14 @@ class Slurm:
 
 
 @contextmanager
-def running_slurm(hosts: Sequence[str], *, login_runs_jobs: bool = False) -> Iterator[Slurm]:
-    """A cluster on two `hosts`. The test is skipped if there can be none."""
+def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]:
+    """A cluster on the new hosts `login` and `compute`. The test is skipped if there can be none."""
     if missing := [name for name in _PROGRAMS if shutil.which(name, path=_PATH) is None]:
         pytest.skip(needs("slurm", f"{missing[0]} is not installed"))
     with ExitStack() as opened:
-        folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="slurm-")))  # Sockets need short paths.
+        # Sockets need short paths, and each host has its own /tmp.
+        folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="slurm-", dir="/var/tmp")))
+        hosts = [lab.add_host(name) for name in ("login", "compute")]
         folder.chmod(0o755)
         more_nodes = f"NodeName=login NodeAddr={ADDRESSES[0]} CPUs=8 RealMemory=4000\n" if login_runs_jobs else ""
         (folder / "slurm.conf").write_text(
@@ -119,10 +121,10 @@ def running_slurm(hosts: Sequence[str], *, login_runs_jobs: bool = False) -> Ite
         slurm = Slurm(folder, hosts[0])
         files = " ".join(f"--{kind}-file={folder}/munge.{kind}" for kind in ("key", "pid", "log", "seed"))
         munge = f"munged --force --socket={folder}/munge.socket {files} && touch {folder}/has-munge"
-        login = _start(opened, slurm, hosts[0], "login", f"{munge} && slurmctld -D")
+        login = _start(opened, slurm, hosts[0], f"{munge} && slurmctld -D")
         eventually(lambda: (folder / "has-munge").exists() or login.poll() is not None, "munged has started")
-        daemons = [login, _start(opened, slurm, hosts[1], "compute", "slurmd -D")]
-        daemons += [_start(opened, slurm, hosts[0], "login", "slurmd -D")] if login_runs_jobs else []
+        daemons = [login, _start(opened, slurm, hosts[1], "slurmd -D")]
+        daemons += [_start(opened, slurm, hosts[0], "slurmd -D")] if login_runs_jobs else []
 
         def has_ended() -> bool:
             return any(each.poll() is not None for each in daemons)
@@ -136,16 +138,8 @@ def running_slurm(hosts: Sequence[str], *, login_runs_jobs: bool = False) -> Ite
             print(slurm.logs())  # pytest shows it if the test failed
 
 
-def _start(opened: ExitStack, slurm: Slurm, namespace: str, name: str, command: str) -> "subprocess.Popen[bytes]":
-    """The first process of the namespace ends with the command, or with its standard input."""
-    script = f"echo {name} >/proc/sys/kernel/hostname; trap exit USR1; {{ {command}; kill -USR1 1; }} & read -r _"
-    own = ["unshare", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-c", script]
-    with (slurm.folder / f"{name}.log").open("wb") as log:
-        process = subprocess.Popen(
-            ["ip", "netns", "exec", namespace, *own],
-            stdin=subprocess.PIPE,
-            stdout=log,
-            stderr=log,
-            env=slurm.environment,
-        )
-    return opened.enter_context(process)
+def _start(opened: ExitStack, slurm: Slurm, host: Host, command: str) -> "subprocess.Popen[bytes]":
+    with (slurm.folder / f"{host.name}.log").open("wb") as log:
+        process = opened.enter_context(host.start("sh", "-c", command, stdout=log, stderr=log, env=slurm.environment))
+    opened.callback(host.spaces.close)
+    return process

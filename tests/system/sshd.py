@@ -7,7 +7,6 @@ a banner and startup files that print. Each account is root under another name, 
 """
 
 import os
-import secrets
 import shlex
 import shutil
 import subprocess
@@ -19,18 +18,25 @@ from typing import Any
 
 import pytest
 
+from meshflow.testing.lab import hosts as lab_hosts
 from tests.patience import PATIENCE_S
-from tests.skips import needs
-from tests.system.network import ip, why_not
+from tests.skips import need_lab, needs
 from tests.system.real_mesh import eventually, is_running
 
-ADDRESSES = {"lab1": "10.213.79.1", "lab2": "10.213.79.2", "lab3": "10.213.79.3", "laptop": "10.213.80.2"}
+ADDRESSES = {"lab1": "10.213.77.1", "lab2": "10.213.77.2", "lab3": "10.213.77.3", "laptop": "10.213.80.2"}
 GATE = "10.213.80.1"
 """The address of lab1 for the laptop."""
 PASSWORD = "open sesame"
 _HASH = "$6$meshflow$Y7pgjR2RJ.LGHsWAWHaHNgsiRtTUbdoAO7KdeqP7erGuXqSCNeEns5sASYqM/ew5dBJZfvjSd0IMwf6P9E6Mn."
 SHELLS = ("bash", "tcsh", "fish", "zsh")
 
+_USUAL_CABLES = (
+    "laptop link del e0",
+    "laptop link add v0 up type veth peer name plaptop netns {lab1}",
+    f"laptop addr add {ADDRESSES['laptop']}/24 dev v0",
+    "lab1 link set plaptop up",
+    f"lab1 addr add {GATE}/24 dev plaptop",
+)
 _SERVER = """
 HostKey {keys}/host
 AuthorizedKeysFile {keys}/user.pub
@@ -59,12 +65,11 @@ Host *
 """
 _BOOT = """
 set -e
-hostname "$1"
-for file in passwd shadow hosts; do mount --bind "$2/$file" /etc/$file; done
+for file in passwd shadow hosts; do mount --bind "$1/$file" /etc/$file; done
 mount -t tmpfs run /run
 mkdir /run/sshd
-"$3" -D -f "$2/sshd_config" -E "$2/sshd.log" </dev/null &
-exec "$4" -c 'import signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN); sys.stdin.read()'
+"$2" -D -f "$1/sshd_config" -E "$1/sshd.log" </dev/null &
+exec "$3" -c 'import signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN); sys.stdin.read()'
 """
 
 
@@ -75,8 +80,8 @@ def _sshd() -> str | None:
 class Host:
     """One of the hosts."""
 
-    def __init__(self, name: str, network: str, root: Path) -> None:
-        self.name, self.network = name, network
+    def __init__(self, machine: lab_hosts.Host, root: Path) -> None:
+        self.machine, self.name = machine, (name := machine.name)
         self.folder = root / name
         self.home = root / "homes" / ("shared home" if name in ("lab2", "lab3") else name)
         for folder in (self.folder / "tmp", self.home / ".ssh", self.home / ".config/fish"):
@@ -98,9 +103,9 @@ class Host:
         (self.home / ".ssh/config").chmod(0o600)
         for file in (".bashrc", ".bash_profile", ".cshrc", ".zshenv", ".config/fish/config.fish"):
             (self.home / file).write_text("printf 'Your quota is [1, 2]'\nsh -c 'echo Maintenance on Monday >&2'\n")
-        apart = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        boot = ["sh", "-c", _BOOT, "sh", name, str(self.folder), str(_sshd()), sys.executable]
-        self.init = subprocess.Popen(["ip", "netns", "exec", network, *apart, *boot], stdin=subprocess.PIPE)
+        apart = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        boot = ["sh", "-c", _BOOT, "sh", str(self.folder), str(_sshd()), sys.executable]
+        self.init = machine.start(*apart, *boot, stdin=subprocess.PIPE)
 
     def start(self, *command: str, **more: Any) -> "subprocess.Popen[str]":
         """Start a command in the home folder. `meshflow` and `python` are those of the tests."""
@@ -148,45 +153,23 @@ class Host:
 
 @contextmanager
 def running_hosts(root: Path, cables: Sequence[str] = ()) -> Iterator[dict[str, Host]]:
-    """The hosts by name; skips the test if there can be none. `cables` replace the usual network: each is the name of a
-    host or `switch`, and then words for `ip` there, in which `{name}` stands for the network of a host."""
-    if reason := why_not():
-        pytest.skip(needs("namespaces", reason))
+    """The hosts by name; skips the test if there can be none. `cables` replace the laptop's cable: each is the name of
+    a host, and then words for `ip` there, in which `{name}` stands for the network of a host."""
+    need_lab()
     if not (_sshd() and shutil.which("ssh")):
         pytest.skip(needs("sshd"))
     for key in ("host", "user"):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / key], check=True)
     (root / "known").write_text(f"* {(root / 'host.pub').read_text()}")
     (root / "banner").write_text("Authorized users only\n")
-    mark = secrets.token_hex(3)
-    networks = {name: f"mf-{mark}-{name}" for name in ("switch", *ADDRESSES)}
     with ExitStack() as stack:
-        for network in networks.values():
-            assert ip("netns", "add", network).returncode == 0
-            stack.callback(ip, "netns", "del", network)
-        _wire(networks, cables or _usual_cables())
-        hosts = {name: Host(name, networks[name], root) for name in ADDRESSES}
+        lab = stack.enter_context(lab_hosts.Lab(root / "lab"))
+        networks = {name: lab.add_host(name).spaces.pid for name in ADDRESSES}
+        for name, *words in (line.format(**networks).split() for line in cables or _USUAL_CABLES):
+            lab.hosts[name].run("ip", *words)
+        hosts = {name: Host(machine, root) for name, machine in lab.hosts.items()}
         for host in hosts.values():
             stack.enter_context(host.init)
         for host in hosts.values():
             eventually(lambda host=host: "listening" in (host.folder / "sshd.log").read_text(), "sshd listens")
         yield hosts
-
-
-def _usual_cables() -> list[str]:
-    lines = ["switch link add switch up type bridge"]
-    for name, address in ADDRESSES.items():
-        other = "lab1" if name == "laptop" else "switch"
-        lines += [
-            f"{name} link add v0 up type veth peer name p{name} netns {{{other}}}",
-            f"{name} addr add {address}/24 dev v0",
-            f"{name} link set lo up",
-            f"{other} link set p{name} up" + (" master switch" if other == "switch" else ""),
-        ]
-    return [*lines, f"lab1 addr add {GATE}/24 dev plaptop"]
-
-
-def _wire(networks: dict[str, str], cables: Sequence[str]) -> None:
-    for name, *words in (line.format(**networks).split() for line in cables):
-        done = ip("-n", networks[name], *words)
-        assert done.returncode == 0, done.stderr

@@ -12,7 +12,7 @@ import pytest
 from meshflow.testing.chaos import sandbox
 from meshflow.testing.chaos.delay import HELD_S
 from meshflow.testing.chaos.faults import apply
-from meshflow.testing.chaos.hosts import Host, Hosts, run
+from meshflow.testing.chaos.hosts import Host, Hosts
 from meshflow.testing.chaos.schedule import CELLS, REPLICA_CELLS, Fault
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs, needs_program
@@ -181,7 +181,7 @@ def _send(here: Host, there: Host) -> float:
     with subprocess.Popen(serve, stdout=subprocess.PIPE) as server:
         assert server.stdout is not None
         server.stdout.readline()
-        return float(run(*here.prefix, sys.executable, "-c", _SEND, there.address.partition(":")[0]))
+        return float(here.host.run(sys.executable, "-c", _SEND, there.ip))
 
 
 def test_interrupted_chaos_run_leaves_no_processes(shell: RealMesh, tmp_path: Path) -> None:

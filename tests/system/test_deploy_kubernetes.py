@@ -1,4 +1,4 @@
-"""The command of the pods of `meshflow deploy kubernetes`, on hosts that are network namespaces."""
+"""The command of the pods of `meshflow deploy kubernetes`, on the hosts of a lab."""
 
 import json
 import os
@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from meshflow.network.mesh_key import make_key
+from meshflow.testing.lab.hosts import Lab
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
-from tests.system.network import replace_address
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -23,9 +23,9 @@ pytestmark = pytest.mark.system
 class Pod:
     """Does for one pod of a manifest what a kubelet would. Its paths are below `folder`, and `names` is its DNS."""
 
-    def __init__(self, container: dict, name: str, network: str, folder: Path, names: Path, key: str) -> None:
-        self.name, self.network, self.folder = name, network, folder / name
-        self._container, self._names = container, names
+    def __init__(self, container: dict, name: str, lab: Lab, folder: Path, names: Path, key: str) -> None:
+        self.name, self.folder, self._container = name, folder / name, container
+        self.host = lab.add_host(name, setup=[f"mount --bind {names} /etc/hosts"])
         for mount in container["volumeMounts"]:
             Path(self._inside(mount["mountPath"])).mkdir(parents=True)
         secret = self.folder / "etc/meshflow/mesh.key"
@@ -48,13 +48,11 @@ class Pod:
             elif field := each["valueFrom"].get("fieldRef"):
                 self.variables[each["name"]] = fields[field["fieldPath"]]
         words = [self._inside(word).replace("$$", "$") for word in self._container["command"] + self._container["args"]]
-        setup = f'hostname {self.name}; mount --bind {self._names} /etc/hosts; exec "$@"'
-        apart = ["ip", "netns", "exec", self.network, "unshare", "--uts", "--mount", "sh", "-ec", setup, "sh"]
-        self.process = subprocess.Popen([*apart, *words], env=self.variables, cwd=self.folder)
+        self.process = self.host.start(*words, env=self.variables, cwd=self.folder)
         return self.process
 
     def execute(self, *arguments: str) -> str:
-        command = ["nsenter", "-t", str(self.process.pid), "--net", "--uts", "meshflow", *arguments]
+        command = [*self.host.prefix, "meshflow", *arguments]
         return subprocess.run(command, env=self.variables, capture_output=True, text=True, timeout=PATIENCE_S).stdout
 
     def sees(self, count: int) -> bool:
@@ -63,13 +61,12 @@ class Pod:
 
 
 @STRESS
-def test_pods_form_a_mesh_and_find_it_again_with_new_addresses(
-    mesh: RealMesh, three_hosts: dict[str, str], tmp_path: Path
-) -> None:
+def test_pods_form_a_mesh_and_find_it_again_with_new_addresses(mesh: RealMesh, lab: Lab, tmp_path: Path) -> None:
     _, stateful_set = yaml.safe_load_all(mesh.cli("deploy", "kubernetes", "--slots", "1").stdout)
     container, names, key = stateful_set["spec"]["template"]["spec"]["containers"][0], tmp_path / "hosts", make_key()
-    networks, addresses = list(three_hosts)[:2], list(three_hosts.values())[:2]
-    first, second = (Pod(container, f"meshflow-{n}", networks[n], tmp_path, names, key.text()) for n in (0, 1))
+    names.touch()
+    first, second = (Pod(container, f"meshflow-{n}", lab, tmp_path, names, key.text()) for n in (0, 1))
+    addresses = [first.host.ip, second.host.ip]
     with ExitStack() as running:
 
         def start(pod: Pod, address: str, *listed: str) -> None:
@@ -85,7 +82,7 @@ def test_pods_form_a_mesh_and_find_it_again_with_new_addresses(
 
         first.process.send_signal(signal.SIGTERM)
         assert first.process.wait(PATIENCE_S) == 0
-        replace_address(networks[0], moved := "10.213.78.77")
+        first.host.move(moved := "10.213.77.77")
         start(first, moved, moved, addresses[1])
         eventually(lambda: second.sees(2), "the first pod is back")
         assert "The value is: 5" in second.execute("logs", "@last")

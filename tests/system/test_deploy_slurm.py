@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.skips import LONG, STRESS
+from meshflow.testing.lab.hosts import Lab
+from tests.skips import LONG, STRESS, need_lab
 from tests.system.conftest import MakeMesh
 from tests.system.network_disk import network_disk
 from tests.system.real_mesh import RealMesh, eventually
@@ -61,9 +62,15 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(hosts: list[str], make_mesh: MakeMesh, tmp_path: Path) -> Iterator[Cluster]:
+def cluster(make_mesh: MakeMesh, tmp_path: Path) -> Iterator[Cluster]:
     (scratch := tmp_path / "scratch").mkdir()
-    with network_disk(tmp_path) as (disk, _), running_slurm(hosts, login_runs_jobs=True) as slurm:
+    need_lab()
+    # Hosts see the mounts that are older than their lab.
+    with (
+        network_disk(tmp_path) as (disk, _),
+        Lab(tmp_path / "lab") as lab,
+        running_slurm(lab, login_runs_jobs=True) as slurm,
+    ):
         variables = {"MESHFLOW_STATE_DIR": str(disk / "state 100% $x"), "TMPDIR": str(scratch)}
         yield Cluster(slurm, make_mesh(environment=slurm.environment | variables))
         assert not list(scratch.iterdir())

@@ -19,7 +19,8 @@ from meshflow.machines.pools import put_pool
 from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import make_key
 from meshflow.protocol.pools import JobTemplate, Pace, Pool
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.hosts import Lab
+from meshflow.testing.lab.nodes import free_port
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs, needs_program
 from tests.system.conftest import MakeMesh
@@ -30,7 +31,7 @@ from tests.system.sshd import running_hosts
 pytestmark = pytest.mark.system
 
 Host = Callable[..., RealMesh]
-A, B, C = (f"10.213.78.{number}" for number in (1, 2, 3))
+A, B, C = (f"10.213.77.{number}" for number in (1, 2, 3))
 ADDRESSES = {"a": A, "b": B, "c": C}
 
 BUSY = """
@@ -202,14 +203,13 @@ def test_node_with_another_python(mesh: RealMesh, tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def host(three_hosts: dict[str, str], make_mesh: MakeMesh, tmp_path: Path) -> Host:
-    """`host("b", "mount ...")` has that name, and these commands are run in its own mount namespace."""
+def host(lab: Lab, make_mesh: MakeMesh, tmp_path: Path) -> Host:
+    """`host("b", "mount ...")` has that name, and these commands are run on it first. Hosts are made in the
+    order of their names."""
     (tmp_path / "tmp").mkdir()
 
     def make(name: str, setup: str = ":", wrapper: tuple[str, ...] = (), **variables: str) -> RealMesh:
-        space = next(each for each in three_hosts if each.endswith(name))
-        script = f'set -e; hostname {name}; {setup}; exec "$@"'
-        prefix = ["ip", "netns", "exec", space, "unshare", "--uts", "--mount", "sh", "-c", script, "sh", *wrapper]
+        prefix = [*lab.add_host(name, setup=[setup]).prefix, *wrapper]
         key = tmp_path / "mesh.key"
         mesh = make_mesh(name, prefix=prefix, environment={"MESHFLOW_KEY_FILE": str(key), **variables})
         if not key.exists():
@@ -241,7 +241,7 @@ def await_names(mesh: RealMesh, *names: str) -> None:
 def drop(mesh: RealMesh, rule: str, packets: str = "tcp flags == syn") -> None:
     """Let the firewall of a host drop new connections, or other packets."""
     text = f"table inet test {{ chain in {{ type filter hook input priority 0; {rule} {packets} drop; }}; }}"
-    subprocess.run([*mesh.command[:4], "nft", "-f", "-"], input=text, text=True, check=True, timeout=PATIENCE_S)
+    subprocess.run([*mesh.prefix, "nft", "-f", "-"], input=text, text=True, check=True, timeout=PATIENCE_S)
 
 
 @STRESS
@@ -282,7 +282,7 @@ def test_path_that_drops_large_packets(host: Host) -> None:
         (("--bind", "127.0.0.1:4700"), "loopback_address", "node b on b announces 127.0.0.1:4700"),
         (("--advertise", A), "wrong_address", "reached node a"),
         pytest.param(("--advertise", "b.invalid"), "unknown_name", "announces b.invalid", marks=LONG),
-        pytest.param(("--advertise", "10.213.78.9"), "dead_node|port_closed", "at 10.213.78.9:4700", marks=LONG),
+        pytest.param(("--advertise", "10.213.77.9"), "dead_node|port_closed", "at 10.213.77.9:4700", marks=LONG),
     ],
 )
 def test_wrong_announced_address(host: Host, options: tuple[str, ...], code: str, text: str) -> None:
@@ -437,7 +437,7 @@ def test_named_hosts_are_checked_over_ssh(tmp_path: Path) -> None:
         hosts["lab3"].run(f"nft '{rules}'")
         found, checked = doctor_on("lab1", "doctor lab2 lab3")
         assert list(found) == ["port_closed"]
-        assert "cannot reach host lab3 at 10.213.79.3:" in found["port_closed"]
+        assert "cannot reach host lab3 at 10.213.77.3:" in found["port_closed"]
         assert [name.split()[0] for name in checked] == ["host", "node", "node"]
         found, _ = doctor_on("lab1", "doctor laptop")
         assert (list(found), found["no_route"].split()[:2]) == (["no_route"], ["host", "laptop"])

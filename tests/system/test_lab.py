@@ -65,7 +65,7 @@ def test_hosts_share_no_name_boot_id_home_or_temporary_files(tmp_path: Path) -> 
         assert len({host.run("cat", "/proc/sys/kernel/random/boot_id") for host in (first, second, namesake)}) == 3
         assert first.run("ip", "route").split()[:3] == ["10.213.77.0/24", "dev", "e0"]
         assert len(first.run("ip", "route").splitlines()) == 1, "there is no way out"
-        lab.wipe(first)
+        first.wipe()
         assert first.run("sh", "-c", look).split()[2:] == ["/dev/shm/mine"]
 
 

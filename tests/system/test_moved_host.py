@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.testing.lab.hosts import Host
 from tests.skips import STRESS
 from tests.system.conftest import FIRST, MakeMesh
-from tests.system.network import replace_address
 from tests.system.real_mesh import eventually
 
 pytestmark = pytest.mark.system
@@ -18,12 +18,10 @@ MOVED, FIRST_MOVED = "10.213.77.33", "10.213.77.34"
 
 @STRESS
 def test_a_node_whose_host_gets_another_address_stays_in_the_mesh(
-    hosts: list[str], make_mesh: MakeMesh, tmp_path: Path
+    hosts: list[Host], make_mesh: MakeMesh, tmp_path: Path
 ) -> None:
     """Also the first one, which has the store and was told of nobody; there is no way to the world."""
-    first, second = (
-        make_mesh(side, prefix=["ip", "netns", "exec", name]) for side, name in zip("ab", hosts, strict=True)
-    )
+    first, second = (make_mesh(host.name, prefix=host.prefix) for host in hosts)
     key = tmp_path / "mesh.key"
     shutil.copy(first.cli("key", "make").stdout.strip(), key)
     os.chmod(key, 0o600)
@@ -33,13 +31,13 @@ def test_a_node_whose_host_gets_another_address_stays_in_the_mesh(
     second.await_ready()
     eventually(lambda: "10.213.77.2:" in first.cli("nodes").stdout, "the first knows the second")
 
-    replace_address(hosts[1], MOVED)
+    hosts[1].move(MOVED)
     eventually(lambda: f"{MOVED}:" in first.cli("nodes").stdout, "the first knows where the second is now")
     assert "second" in second.cli("status").stdout, "clients of that host find it, too"
     done = first.cli("submit", "simple", "--follow")
     assert "The value is: 5" in done.stdout, done.stderr
 
-    replace_address(hosts[0], FIRST_MOVED)
+    hosts[0].move(FIRST_MOVED)
     eventually(lambda: f"{FIRST_MOVED}:" in second.cli("nodes").stdout, "the second knows where the first is now")
     done = second.cli("submit", "simple", "--follow")
     assert "The value is: 5" in done.stdout, done.stderr

@@ -28,7 +28,7 @@ Hosts = dict[str, Host]
 INNER, OUTER, BRIDGE, LAB3 = ADDRESSES["lab1"], GATE, "172.17.0.1", "10.213.80.3"
 
 CABLES = [
-    *(f"{name} link set lo up" for name in ADDRESSES),
+    *(f"{name} link del e0" for name in ADDRESSES),
     "lab1 link add outer up type bridge",
     f"lab1 addr add {OUTER}/24 dev outer",
     *(
@@ -51,8 +51,8 @@ CABLES = [
     ),
     f"lab1 addr add {INNER}/24 dev plab2",
     f"lab1 route add default via {ADDRESSES['laptop']}",
-    "lab2 neigh add 10.213.79.254 lladdr 02:00:00:00:00:01 dev v0",
-    "lab2 route add default via 10.213.79.254",
+    "lab2 neigh add 10.213.77.254 lladdr 02:00:00:00:00:01 dev v0",
+    "lab2 route add default via 10.213.77.254",
 ]
 
 WORK = """

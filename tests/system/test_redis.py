@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
 from tests.suites.deaths import play

@@ -17,7 +17,7 @@ from meshflow.network.mesh_key import make_key
 from meshflow.protocol.records import State
 from meshflow.replication.admin import Admin
 from meshflow.replication.certificates import Certificates, certificates
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from meshflow.views.nodes import replication_in
 from tests.skips import STRESS, needs_program
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish

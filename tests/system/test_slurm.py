@@ -1,13 +1,13 @@
 """Pools on a real Slurm, whose compute node is another host."""
 
 import json
-import subprocess
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from meshflow.testing.lab.hosts import Lab
 from tests.skips import LONG, STRESS, needs_program
 from tests.system.conftest import MakeMesh
 from tests.system.network import ADDRESSES
@@ -75,8 +75,8 @@ def unfit():
 
 
 @pytest.fixture
-def slurm(hosts: list[str]) -> Iterator[Slurm]:
-    with running_slurm(hosts) as cluster:
+def slurm(lab: Lab) -> Iterator[Slurm]:
+    with running_slurm(lab) as cluster:
         yield cluster
 
 
@@ -195,10 +195,10 @@ def test_a_task_runs_again_if_slurm_ends_its_job_at_the_time_limit_or_requeues_i
 
 @LONG
 @needs_program("nft")
-def test_a_job_behind_a_firewall_is_a_finding(slurm: Slurm, login: RealMesh, hosts: list[str]) -> None:
+def test_a_job_behind_a_firewall_is_a_finding(slurm: Slurm, login: RealMesh, lab: Lab) -> None:
     port = ask(login, "nodes")["items"][0]["address"].rpartition(":")[2]
     rules = f"table inet test {{ chain out {{ type filter hook output priority 0; tcp dport {port} drop; }}; }}"
-    subprocess.run(["ip", "netns", "exec", hosts[1], "nft", rules], check=True)
+    lab.hosts["compute"].run("nft", rules)
     succeed(login, "up", "--slurm", "1", "--time", "10m")
     eventually(lambda: "no node answers at" in succeed(login, "status"), "status shows its output", 180)
     assert "pool_job_late" in [each["code"] for each in ask(login, "doctor")["findings"]["items"]]

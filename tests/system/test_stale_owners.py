@@ -18,10 +18,11 @@ from meshflow.protocol.records import Claimed, Entry, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
 from meshflow.session.runs.handle import RunHandle
 from meshflow.store.sqlite import SqliteStore
+from meshflow.testing.lab.hosts import Host
 from tests.patience import IS_LONG
 from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
-from tests.system.network import ADDRESSES, plug
+from tests.system.network import ADDRESSES
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, events, eventually, finish
 
 pytestmark = pytest.mark.system
@@ -92,14 +93,14 @@ def ends(run: RunHandle) -> list[str]:
 
 
 @STRESS
-def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[str], make_mesh: MakeMesh) -> None:
+def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[Host], make_mesh: MakeMesh) -> None:
     """Two hosts that share a store lose sight of each other: each takes the other for dead and its runs over. The store
     takes the entries of one owner at a time, so every task has one recorded end all the same. The tasks are long enough
     for a claim to come between two entries of the rival."""
-    first = make_mesh("a", prefix=["ip", "netns", "exec", hosts[0]])
+    first = make_mesh("a", prefix=hosts[0].prefix)
     first.expect_silence()
     store = {"MESHFLOW_STATE_DIR": first.environment["MESHFLOW_STATE_DIR"], "MESHFLOW_STORE__URL": "embedded"}
-    second = make_mesh("b", prefix=["ip", "netns", "exec", hosts[1]], environment=store)
+    second = make_mesh("b", prefix=hosts[1].prefix, environment=store)
     second.expect_silence()
     assert first.cli("key", "make").returncode == 0
     first.start("first", DEFAULT_QUEUES, 2, "--bind", f"{ADDRESSES[0]}:7412")
@@ -109,12 +110,12 @@ def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[str], make_mes
     eventually(lambda: refused_append_counts(first) == {"first": 0, "second": 0}, "both nodes are seen")
     submitted = first.cli("submit", str(first.write("busy.py", BUSY)), "--keep-data")
     assert submitted.returncode == 0, submitted.stderr
-    plug(hosts[1], is_in=False)
+    hosts[1].plug(is_in=False)
     sides = (first, second)
     eventually(lambda: any(any(refused_append_counts(side).values()) for side in sides), "an append is refused")
     for side in sides:
         (side.work / "gate").touch()
-    plug(hosts[1], is_in=True)
+    hosts[1].plug(is_in=True)
     done = first.cli("logs", "-f", submitted.stdout.strip())
     assert done.returncode == 0, done.stderr
     entries = log_entries(first, f"{submitted.stdout.strip()}/busy:1")

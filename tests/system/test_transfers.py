@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.testing.lab.hosts import Host
 from tests.patience import promised
 from tests.skips import STRESS
-from tests.system.network import ADDRESSES, narrow, plug, widen
+from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -34,11 +35,11 @@ d.define({{PythonTask(name="make", callback=make): PythonTask(name="tell", callb
 
 
 @pytest.fixture
-def under_way(pair: tuple[RealMesh, RealMesh], hosts: list[str]) -> str:
+def under_way(pair: tuple[RealMesh, RealMesh], hosts: list[Host]) -> str:
     """The id of a run: the node `reader` of the first host has a part of what `second` has made on the other one, and
     would get the rest within a quarter of a minute."""
     first, _ = pair
-    narrow(hosts[1], "10mbit")
+    hosts[1].limit(sending="rate 10mbit burst 64kb latency 50ms")
     first.start("reader", ("there",), 1, "--bind", ADDRESSES[0])
     first.await_ready("reader")
     flow = first.write("flow.py", FLOW.format(ran=str(first.work / "ran"), size=SIZE_BYTES))
@@ -78,42 +79,42 @@ def test_value_is_recomputed_if_holder_is_killed_during_transfer(
 
 
 def test_transfer_survives_brief_network_outage(
-    pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
+    pair: tuple[RealMesh, RealMesh], hosts: list[Host], under_way: str
 ) -> None:
-    plug(hosts[1], is_in=False)
+    hosts[1].plug(is_in=False)
     time.sleep(0.5)
-    widen(hosts[1])
-    plug(hosts[1], is_in=True)
+    hosts[1].limit()
+    hosts[1].plug(is_in=True)
     check(under_way, pair[0], 1)
 
 
 @STRESS
 def test_value_is_recomputed_if_holder_stays_unreachable(
-    pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
+    pair: tuple[RealMesh, RealMesh], hosts: list[Host], under_way: str
 ) -> None:
     first, _ = pair
-    plug(hosts[1], is_in=False)
+    hosts[1].plug(is_in=False)
     first.start("spare", ("task",), 1, "--bind", ADDRESSES[0])
     check(under_way, first, 2)
 
 
 @STRESS
 def test_stopped_receiver_does_not_wait_for_unneeded_transfer(
-    pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
+    pair: tuple[RealMesh, RealMesh], hosts: list[Host], under_way: str
 ) -> None:
     first, _ = pair
     began = time.monotonic()
     first.stop("reader")
     assert time.monotonic() - began < promised(2.0)
-    widen(hosts[1])
+    hosts[1].limit()
     first.start("other", ("there",), 1, "--bind", ADDRESSES[0])
     check(under_way, first, 1)
 
 
 def test_stopped_holder_saves_its_value_to_store(
-    pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
+    pair: tuple[RealMesh, RealMesh], hosts: list[Host], under_way: str
 ) -> None:
     first, second = pair
-    widen(hosts[1])
+    hosts[1].limit()
     second.stop("second")
     check(under_way, first, 1)

@@ -1,4 +1,4 @@
-"""Two hosts with a network of their own between them, made of network namespaces.
+"""Two hosts with a network of their own between them.
 
 The second host has neither store nor key at first: it is given the key in a file, joins through the address of the
 first, and borrows the first one's store.
@@ -9,10 +9,11 @@ import sys
 
 import pytest
 
+from meshflow.testing.lab.hosts import Host
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
 from tests.system.conftest import FIRST, MakeMesh
-from tests.system.network import ADDRESSES, plug
+from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -42,11 +43,9 @@ def _names(mesh: RealMesh) -> list[str]:
     return names if len(names) == 2 else []
 
 
-def test_client_without_key_is_denied(hosts: list[str], make_mesh: MakeMesh) -> None:
+def test_client_without_key_is_denied(hosts: list[Host], make_mesh: MakeMesh) -> None:
     """A client of the other host is told so."""
-    first, second = (
-        make_mesh(side, prefix=["ip", "netns", "exec", name]) for side, name in zip("ab", hosts, strict=True)
-    )
+    first, second = (make_mesh(host.name, prefix=host.prefix) for host in hosts)
     assert first.cli("key", "make").returncode == 0
     first.start("first", ("workflow", "dag", "task"), 1, "--bind", FIRST)
     first.await_ready()
@@ -56,15 +55,15 @@ def test_client_without_key_is_denied(hosts: list[str], make_mesh: MakeMesh) -> 
 
 
 @STRESS
-def test_run_completes_after_host_regains_network(pair: tuple[RealMesh, RealMesh], hosts: list[str]) -> None:
+def test_run_completes_after_host_regains_network(pair: tuple[RealMesh, RealMesh], hosts: list[Host]) -> None:
     """While the cable is out nothing is lost; once it is in again, the run ends."""
     first, second = pair
     submit(first)
-    plug(hosts[1], is_in=False)
+    hosts[1].plug(is_in=False)
     result = first.cli("submit", "simple")
     assert result.returncode == 0, result.stderr
     eventually(lambda: "dead" in first.log("first").read_text(), "the first takes the second for dead")
-    plug(hosts[1], is_in=True)
+    hosts[1].plug(is_in=True)
     done = first.cli("logs", "-f", result.stdout.strip())
     assert done.returncode == 0, done.stderr
     assert "The value is: 5" in done.stdout
@@ -99,11 +98,11 @@ def test_a_large_result_goes_straight_to_the_host_that_needs_it(pair: tuple[Real
     assert "The value is: 7 and 70000000" in done.stdout
 
 
-def test_calls_of_a_client_are_made_on_the_other_host(pair: tuple[RealMesh, RealMesh], hosts: list[str]) -> None:
+def test_calls_of_a_client_are_made_on_the_other_host(pair: tuple[RealMesh, RealMesh], hosts: list[Host]) -> None:
     """The first host has no slots, and processes of the second cannot reach the client but through the mesh."""
     first, second = pair
     program = first.write("calls.py", CALLS)
-    command = ["ip", "netns", "exec", hosts[0], sys.executable, str(program), str(second.pid("second"))]
+    command = [*hosts[0].prefix, sys.executable, str(program), str(second.pid("second"))]
     called = subprocess.run(
         command, env=first.environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False
     )

@@ -17,7 +17,7 @@ from meshflow.network.mesh_key import make_key
 from meshflow.protocol.client_messages import Drain
 from meshflow.protocol.records import State
 from meshflow.protocol.wire import encode_message
-from meshflow.testing.chaos.hosts import free_port
+from meshflow.testing.lab.nodes import free_port
 from tests.patience import promised
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish, is_running

@@ -20,7 +20,6 @@ from meshflow.interpreter.python_version import PYTHON
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs_program
 from tests.source_tree import ROOT
-from tests.system.network import ip
 from tests.system.real_mesh import eventually
 from tests.system.sshd import ADDRESSES, PASSWORD, Host, running_hosts
 
@@ -92,9 +91,9 @@ def submit_gated(host: Host, gate: Path, meshflow: str = "meshflow") -> None:
 def test_up_starts_what_is_missing_with_any_shell_and_past_failing_hosts(hosts: Hosts) -> None:
     lab1, lab2, lab3, _ = hosts.values()
     logins = lab2.login_count
-    first = lab1.run("meshflow up lab1 tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.79.1:4700", 1)
+    first = lab1.run("meshflow up lab1 tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.77.1:4700", 1)
     assert states(first) == {"here": "started", "lab1": "running", "tcsh@lab2": "started"}
-    assert first.stderr == "error: closed: ssh: connect to host 10.213.79.2 port 23: Connection refused\n"
+    assert first.stderr == "error: closed: ssh: connect to host 10.213.77.2 port 23: Connection refused\n"
     assert lab2.login_count == logins + 1
     pid = node_of(lab2)
 
@@ -120,7 +119,7 @@ def test_up_starts_what_is_missing_with_any_shell_and_past_failing_hosts(hosts: 
 
 def test_down_lets_tasks_finish_also_if_it_is_interrupted_and_repeated(hosts: Hosts, tmp_path: Path) -> None:
     lab1 = hosts["lab1"]
-    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
     lab1.run("meshflow up lab2")
     submit_gated(lab1, tmp_path / "gate")
     for is_interrupted in (True, False):
@@ -139,7 +138,7 @@ def test_down_lets_tasks_finish_also_if_it_is_interrupted_and_repeated(hosts: Ho
 
 def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) -> None:
     lab1, lab2, *_ = hosts.values()
-    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
     lab1.run("meshflow up lab2 lab3")
     other_session = f"env MESHFLOW_RUNTIME_DIR={lab1.folder}/other meshflow"
     assert states(lab1.run(f"{other_session} up")) == {"here": "running"}
@@ -155,12 +154,11 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
 
     os.kill(node_of(lab2), signal.SIGKILL)
-    route = ("-n", lab1.network, "route")
-    ip(*route, "add", "unreachable", ADDRESSES["lab3"])
+    lab1.machine.run("ip", "route", "add", "unreachable", ADDRESSES["lab3"])
     try:
         away = lab1.run("meshflow down", 1)
     finally:
-        ip(*route, "del", "unreachable", ADDRESSES["lab3"])
+        lab1.machine.run("ip", "route", "del", "unreachable", ADDRESSES["lab3"])
     assert away.stdout == "lab2  had ended\nhere  stopped\n"
     assert "error: lab3: ssh: connect to host lab3 port 22: No route to host\n  its node, key and log" in away.stderr
     assert lab1.run("meshflow down").stdout == "lab3  stopped\n"
@@ -241,7 +239,7 @@ def test_a_mesh_on_loopback_is_refused_with_the_address_to_use(hosts: Hosts) -> 
     lab1 = hosts["lab1"]
     with lab1.start("meshflow", "node", "--until-eof", stdin=subprocess.PIPE) as node:
         assert node.stdout.readline().startswith("ready")
-        assert "meshflow node --bind 10.213.79.1\n" in lab1.run("meshflow up lab2", 2).stderr
+        assert "meshflow node --bind 10.213.77.1\n" in lab1.run("meshflow up lab2", 2).stderr
         assert lab1.run("meshflow down").stdout == ""
         assert node.poll() is None
         node.communicate()
@@ -291,7 +289,7 @@ asyncio.run(main())
 def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
     assert "no node of the mesh 'default' runs on login" in laptop.run(f"{LOGIN} status", 5).stderr
-    lab1.run("meshflow up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
     lab1.run("meshflow up lab2")
     logins = lab1.login_count
     assert "working on lab2" in laptop.run(f"{LOGIN} submit job.py --follow").stdout
@@ -310,7 +308,7 @@ def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> Non
 @LONG
 def test_a_result_may_take_longer_than_the_timeout_on_a_slow_line(hosts: Hosts) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
-    lab1.run("meshflow up --bind 10.213.79.1")
+    lab1.run("meshflow up --bind 10.213.77.1")
     lab1.run("meshflow submit job.py size=4000000 --wait")
     lab1.run("tc qdisc add dev plaptop root tbf rate 10mbit burst 64kb latency 50ms")
     try:
@@ -322,7 +320,7 @@ def test_a_result_may_take_longer_than_the_timeout_on_a_slow_line(hosts: Hosts) 
 
 def test_the_page_of_a_laptop_needs_one_login(hosts: Hosts) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
-    lab1.run("meshflow up --bind 10.213.79.1")
+    lab1.run("meshflow up --bind 10.213.77.1")
     logins = lab1.login_count
     with laptop.start(*LOGIN.split(), "web") as web:
         assert "http://127.0.0.1:8420/" in web.stderr.readline()
@@ -334,16 +332,16 @@ def test_the_page_of_a_laptop_needs_one_login(hosts: Hosts) -> None:
 
 def test_a_follower_reports_a_broken_connection_and_goes_on(hosts: Hosts, tmp_path: Path) -> None:
     lab1, laptop = hosts["lab1"], hosts["laptop"]
-    lab1.run("meshflow up --bind 10.213.79.1")
+    lab1.run("meshflow up --bind 10.213.77.1")
     with laptop.start(*LOGIN.split(), "submit", "job.py", f"gate={tmp_path}/gate", "--follow") as follower:
         assert any("working" in line for line in follower.stdout)
-        ip("-n", laptop.network, "link", "set", "v0", "down")
+        laptop.machine.run("ip", "link", "set", "v0", "down")
         try:
             os.kill(*clients_of_ssh(laptop), signal.SIGKILL)
             assert any("the ssh connection has broken" in line for line in follower.stderr)
             (tmp_path / "gate").touch()
         finally:
-            ip("-n", laptop.network, "link", "set", "v0", "up")
+            laptop.machine.run("ip", "link", "set", "v0", "up")
         assert follower.wait(PATIENCE_S) == 0
 
 
@@ -358,7 +356,7 @@ def test_install_copies_a_checkout_and_the_packages_that_are_here(hosts: Hosts, 
     with (lab2.home / ".bash_profile").open("a") as profile:
         profile.write(f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={wheels} UV_OFFLINE=1 UV_FIND_LINKS={wheels}\n")
     meshflow = f"env PYTHONPATH={ROOT} {tmp_path}/venv/bin/python -m meshflow"
-    lab1.run(f"{meshflow} up --queues workflow,dag --bind 10.213.79.1")
+    lab1.run(f"{meshflow} up --queues workflow,dag --bind 10.213.77.1")
     assert "warning" not in lab1.run(f"{meshflow} up lab2 --install", timeout_s=600).stderr
     assert "/up/nodes/lab2/environment/bin/python" in lab2.processes()[node_of(lab2)]
     assert "working on lab2" in lab1.run(f"{meshflow} submit job.py --follow").stdout

@@ -4,7 +4,7 @@
 
 The host's cable is removed from the switch, and the plug of another cable takes its place. The thread carries each
 frame from one open end to the other after its delay, and keeps the order of the frames, as a cable does. The thread
-ends with the process, and the interfaces end with the sandbox.
+ends with the process, and the interfaces end with the lab.
 
 The kernel leaves some work on frames undone (a checksum, the division of a large frame). `PACKET_VNET_HDR` describes
 this work before each frame, and returns it to the kernel with the frame.
@@ -18,7 +18,7 @@ import time
 from collections import deque
 from contextlib import suppress
 
-from meshflow.testing.chaos.hosts import run
+from meshflow.testing.lab.spaces import run
 
 HELD_S = (0.1, 0.2)
 """The seconds for which a frame is held, in each direction: as between continents, and at most a large part of the time

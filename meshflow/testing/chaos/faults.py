@@ -20,19 +20,21 @@ from pathlib import Path
 
 from meshflow.errors import StoreError
 from meshflow.testing.chaos.delay import HELD_S, Delay
-from meshflow.testing.chaos.hosts import BRIDGE, INTERFACE, SWITCH, Host, run, state_of
+from meshflow.testing.chaos.hosts import Host, state_of
 from meshflow.testing.chaos.schedule import NETWORK, Fault
+from meshflow.testing.lab.hosts import BRIDGE, INTERFACE, SWITCH, Direction
+from meshflow.testing.lab.spaces import run
 
 _LOSS_PERCENT = 5
 
 _STOPPED_S, _RUNNING_S = 0.08, 0.02
 """The times for which a slow node stops and runs in turn, so that it has a fifth of its time."""
 
-_PIPE = ("rate", "2mbit", "burst", "3kb", "latency", "2000ms")
+_PIPE = "rate 2mbit burst 3kb latency 2000ms"
 """The limits of a slow link: a message of a few KiB takes tens of milliseconds, and ten megabytes take as long as the
 fault."""
 
-_TABLE = "meshflow_chaos"
+_BOTH_WAYS: tuple[Direction, ...] = ("input", "output")
 
 _PROBE = """
 import socket, sys
@@ -94,11 +96,11 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
         case Fault.SLOW:
             prove, heal = _slow(hosts[0])
         case Fault.PARTITION:
-            prove, heal = _drop(hosts[0], ("input", "output"), "")
+            prove, heal = _drop(hosts[0], _BOTH_WAYS)
         case Fault.ONE_WAY:
-            prove, heal = _drop(hosts[0], (("input", "output")[choice % 2],), "")
+            prove, heal = _drop(hosts[0], [_BOTH_WAYS[choice % 2]])
         case Fault.LOSS:
-            prove, heal = _drop(hosts[0], ("input", "output"), f"numgen random mod 100 < {_LOSS_PERCENT}")
+            prove, heal = _drop(hosts[0], _BOTH_WAYS, _LOSS_PERCENT)
         case Fault.LINK_DOWN:
             prove, heal = _link_down(hosts[0])
         case Fault.SLOW_LINK:
@@ -148,7 +150,7 @@ def _kill(hosts: Sequence[Host]) -> _Pair:
 def _vanish(host: Host, change: Callable[[], object]) -> _Pair:
     """A power cut, and `change` before the host returns. Packets are dropped first, because the kernel would tell the
     peers of a killed process at once."""
-    prove_silence, end_silence = _drop(host, ("input", "output"), "")
+    prove_silence, end_silence = _drop(host, _BOTH_WAYS)
     pids = host.signal_all(signal.SIGKILL)
     host.kill()
 
@@ -206,54 +208,49 @@ def _slow(host: Host) -> _Pair:
 # --- the network ---
 
 
-def _drop(host: Host, directions: Sequence[str], condition: str) -> _Pair:
-    way = {"input": "iifname", "output": "oifname"}
-    chains = "\n".join(
-        f"chain {each} {{\ntype filter hook {each} priority 0; policy accept;\n"
-        f'{way[each]} "{INTERFACE}" {condition} counter drop\n}}'
-        for each in directions
-    )
-    run(*host.prefix, "nft", "-f", "-", text=f"table inet {_TABLE} {{\n{chains}\n}}\n")
+def _drop(host: Host, directions: Sequence[Direction], percent: int = 100) -> _Pair:
+    host.host.drop(*directions, percent=percent)
 
     def prove() -> Proof:
         _send_probes(host)
-        listed = json.loads(run(*host.prefix, "nft", "-j", "list", "table", "inet", _TABLE))
-        rules = [each["rule"] for each in listed["nftables"] if "rule" in each]
-        counts = {
-            rule["chain"]: part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part
-        }
+        counts = host.host.dropped()
         # With few packets, it may happen that none is lost in one direction.
-        is_applied = any(counts.values()) if condition else len(counts) == len(directions) and all(counts.values())
+        is_applied = any(counts.values()) if percent < 100 else all(counts.get(each) for each in directions)
         return is_applied, f"packets dropped by {host.name}: {counts}"
 
-    return prove, lambda: run(*host.prefix, "nft", "delete", "table", "inet", _TABLE)
+    return prove, host.host.drop
 
 
 def _send_probes(host: Host) -> None:
     """Send packets between the host and the experiment, in both directions, so that there are some to drop."""
-    run(*host.prefix, sys.executable, "-c", _PROBE, SWITCH, text="")
-    run(sys.executable, "-c", _PROBE, host.ip, text="")
+    host.host.run(sys.executable, "-c", _PROBE, SWITCH)
+    run(sys.executable, "-c", _PROBE, host.ip)
 
 
 def _link_down(host: Host) -> _Pair:
-    run("ip", "-n", host.name, "link", "set", INTERFACE, "down")
+    host.host.plug(is_in=False)
 
     def prove() -> Proof:
-        (link,) = json.loads(run("ip", "-j", "-n", host.name, "link", "show", INTERFACE))
+        (link,) = json.loads(host.host.run("ip", "-j", "link", "show", INTERFACE))
         return link["operstate"] == "DOWN", f"the interface of {host.name} is {link['operstate']}"
 
-    return prove, lambda: run("ip", "-n", host.name, "link", "set", INTERFACE, "up")
+    return prove, lambda: host.host.plug(is_in=True)
 
 
 def _throttle(host: Host) -> _Pair:
-    run("tc", "-n", host.name, "qdisc", "add", "dev", INTERFACE, "root", "tbf", *_PIPE)
+    def delayed_count() -> int:
+        (queue,) = json.loads(host.host.run("tc", "-s", "-j", "qdisc", "show", "dev", INTERFACE))
+        return int(queue["overlimits"])
+
+    host.host.limit(sending=_PIPE)
+    before = delayed_count()
 
     def prove() -> Proof:
         _send_probes(host)
-        (queue,) = json.loads(run("tc", "-n", host.name, "-s", "-j", "qdisc", "show", "dev", INTERFACE))
-        return queue["overlimits"] > 0, f"packets that had to wait at {host.name}: {queue['overlimits']}"
+        count = delayed_count() - before
+        return count > 0, f"packets that had to wait at {host.name}: {count}"
 
-    return prove, lambda: run("tc", "-n", host.name, "qdisc", "del", "dev", INTERFACE, "root")
+    return prove, host.host.limit
 
 
 def _delay(host: Host, seed: int) -> _Pair:

@@ -40,16 +40,10 @@ class Submitter:
     def start(self) -> None:
         """Start the process, also after it has ended."""
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self._host.prefix, sys.executable, "-P", "-m", "meshflow.testing.chaos.submitter"],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env={**self._host.environment, "MESHFLOW_MESH__JOIN": ",".join(each.address for each in self._joins)},
-                cwd=self._host.folder,
-                text=True,
-                start_new_session=True,
-            )
+            joins = f"MESHFLOW_MESH__JOIN={','.join(each.address for each in self._joins)}"
+            command = ("env", joins, sys.executable, "-P", "-m", "meshflow.testing.chaos.submitter")
+            pipe = subprocess.PIPE
+            self._process = self._host.host.start(*command, stdin=pipe, stdout=pipe, stderr=log, text=True)
         self._reader = threading.Thread(target=self._read, args=(self._process,), name="submitter", daemon=True)
         self._reader.start()
 

@@ -96,6 +96,8 @@ class Host:
             "MESHFLOW_STATE_DIR": str(folder / "state"),
         }
         """What its programs see."""
+        self.shared: Sequence[str] = ()
+        """The entries of its `/tmp` that are those of the machine."""
         self._switch = switch.prefix if switch else []
 
     # --- programs ---
@@ -120,6 +122,16 @@ class Host:
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
+    def wipe(self) -> None:
+        """Empty its folders. Nothing may run on it."""
+        for path in [path for each in _FOLDERS for path in (self.folder / each).iterdir()]:
+            if path.parent == self.tmp and path.name in self.shared:
+                continue
+            if path.is_symlink() or not path.is_dir():
+                path.unlink()
+            else:
+                shutil.rmtree(path)
+
     @property
     def _spaces(self) -> Spaces:
         if self.spaces is None:
@@ -137,6 +149,11 @@ class Host:
         """Set the limits of its cable, in the words of `tc-tbf`."""
         self._configure(f"tc qdisc replace dev {INTERFACE} root tbf {sending}")
         self._configure(f"tc qdisc replace dev {self.cable} root tbf {receiving}", at_switch=True)
+
+    def unlimit(self) -> None:
+        """Let its cable carry as much as the machine can."""
+        self._configure(f"tc qdisc del dev {INTERFACE} root")
+        self._configure(f"tc qdisc del dev {self.cable} root", at_switch=True)
 
     def plug(self, *, is_in: bool) -> None:
         """Put its cable in, or pull it out. The host sees this."""
@@ -230,6 +247,7 @@ class Lab:
             names.write(f"{ip} {name}\n")
         spaces = Spaces([*self._boot(folder), *setup], self._switch)
         host = self.hosts[name] = Host(name, ip, folder, spaces, self._switch)
+        host.shared = self._shared
         host._configure(f"ip link add {host.cable} up type veth peer {INTERFACE} netns {spaces.pid}", at_switch=True)
         host.connect(is_on=True)
         host.move(ip)
@@ -251,16 +269,6 @@ class Lab:
             *(f"mount --rbind /tmp/{each} tmp/{each}" for each in map(quote, self._shared)),
             "mount --rbind tmp /tmp; cd /",
         ]
-
-    def wipe(self, host: Host) -> None:
-        """Empty the folders of a host on which nothing runs."""
-        for path in [path for each in _FOLDERS for path in (host.folder / each).iterdir()]:
-            if path.parent == host.tmp and path.name in self._shared:
-                continue
-            if path.is_symlink() or not path.is_dir():
-                path.unlink()
-            else:
-                shutil.rmtree(path)
 
     def inside(self) -> AbstractContextManager[None]:
         """In this block, the calling thread is at the switch: it reaches all hosts, and sees their disks."""

@@ -24,8 +24,11 @@ _PORT_STEP = 10
 _RESERVED_PORTS = (20_000, 32_000)
 """Ports below the range from which Linux chooses free ports."""
 
+_TOGETHER = 4
+"""The nodes that start at a time. Many more would leave no CPU to those that run, which would then seem dead."""
+
 _READY_S = 120.0
-"""The time limit for the start of a node, which takes half a second, or much longer if a hundred start together."""
+"""The time limit for the start of a node, which takes half a second on an idle machine."""
 
 _COUNT_MEMBERS = """
 import meshflow
@@ -100,6 +103,8 @@ class LabMesh:
         return self
 
     def __exit__(self, *exception: object) -> None:
+        for process in filter(None, (node.process for node in self.nodes)):
+            process.kill()  # All at once, or the others would be busy with each death.
         for node in self.nodes:
             node.kill()
 
@@ -107,8 +112,12 @@ class LabMesh:
         """A node that is not started yet. The first of a host has its name. `options` are those of `meshflow node`."""
         count = sum(node.host is host for node in self.nodes)
         name = f"{host.name}-{count + 1}" if count else host.name
-        node = Node(host, name, PORT + _PORT_STEP * count if host.spaces else free_port(), options, self.lab.folder)
-        host.environment["MESHFLOW_KEY_FILE"] = str(self.key_file)
+        port = PORT + _PORT_STEP * count if host.spaces else free_port()
+        return self.add(Node(host, name, port, options, self.lab.folder))
+
+    def add(self, node: Node) -> Node:
+        """Give a node the key and the addresses of the mesh. Returns the node."""
+        node.host.environment["MESHFLOW_KEY_FILE"] = str(self.key_file)
         self.nodes.append(node)
         for each in self.nodes[1:]:
             # Further addresses, so that a node may return while the first one is away.
@@ -117,7 +126,8 @@ class LabMesh:
 
     def start(self) -> None:
         """Start the nodes that have never run, and wait until they listen. Raises as `Node.await_ready`."""
-        for group in (self.nodes[:1], self.nodes[1:]):
+        others = (self.nodes[first : first + _TOGETHER] for first in range(1, len(self.nodes), _TOGETHER))
+        for group in (self.nodes[:1], *others):
             new = [node for node in group if node.process is None]
             for node in new:
                 node.start()
