@@ -33,6 +33,8 @@ pytestmark = pytest.mark.system
 Host = Callable[..., RealMesh]
 A, B, C = (f"10.213.77.{number}" for number in (1, 2, 3))
 ADDRESSES = {"a": A, "b": B, "c": C}
+CLOCK_AHEAD = ("FAKETIME=+90", "DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0")
+"""With that fix, a thread does not get the interpreter's lock from a busy one, and the node seems dead."""
 
 BUSY = """
 import pathlib, time
@@ -311,7 +313,7 @@ def test_clocks_disks_packages_gpus_and_folders(host: Host, tmp_path: Path) -> N
     b = host(
         "b",
         f"mount -t tmpfs -o size=8m,mode=700 none {small}; mount -t tmpfs none {volume}",
-        ("env", f"LD_PRELOAD={faketime_library()}", "FAKETIME=+90", "DONT_FAKE_MONOTONIC=1"),
+        ("env", f"LD_PRELOAD={faketime_library()}", *CLOCK_AHEAD),
         PYTHONPATH=package(tmp_path / "old", "1.4"),
         MESHFLOW_STATE_DIR=str(small),
         TMPDIR=str(small),
