@@ -3,9 +3,9 @@
 Invariants:
 1. The number of running tasks is at most the number of slots, without counting tasks that wait in `join_dags` and have
    freed their slots. The shell is told this number (`Resize`). The additional jobs never contain more than about
-   `horizon_s` of work, by the measured duration of tasks. Of these, `ahead_s` are already in the task processes, so
-   that they need not ask for each job. These jobs are taken back (`Recall`) if the running tasks take longer than
-   expected.
+   `horizon_s` of work, by the measured duration of tasks, or one brief job. Of these, `ahead_s` or that job are already
+   in the task processes, so that they need not ask for each job. These jobs are taken back (`Recall`) if the running
+   tasks take longer than expected.
 2. Granted credit plus jobs on the node never exceed this limit. If a job arrives after its credit was withdrawn and
    there is no slot, it is returned.
 3. A finished attempt stays in its outbox until the owner's log contains it.
@@ -422,7 +422,7 @@ class Worker:
         if slots != self._announced_slots:
             self._announced_slots = slots
             effects.append(Resize(slots))
-        room = slots + self._pace.jobs_in(self.settings.ahead_s * slots)
+        room = slots + max(self._pace.jobs_in(self.settings.ahead_s * slots), self._least_ahead(now) if slots else 0)
         while self._held.waiting_count and self._held.started_count < room:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))
@@ -491,7 +491,13 @@ class Worker:
         slots = 0 if self.bookings.lacks_slots else max(0, self.settings.slots - self.bookings.kept_slots)
         most = self._pace.prefetch(slots)
         stuck_count = self._held.stuck_count(now - self.settings.stale_s / self._share) if most else 0
-        return self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most
+        most = self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most
+        return max(most, self._least_ahead(now) if slots else 0)
+
+    def _least_ahead(self, now: float) -> int:
+        """One job waits behind brief ones that keep ending, as long as no other node is idle."""
+        is_moving = now < self._ended_at + self.settings.stale_s and self._pace.is_brief
+        return min(self.settings.max_prefetch, int(is_moving and self._credit.has_backlog))
 
     @property
     def _gathers_until(self) -> float:
