@@ -24,8 +24,11 @@ from meshflow.system.memory_file import MemoryFile, write_memory_file
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""
 
-_MAX_BYTES = 64 * 1024 * 1024
-_MAX_COUNT = 8
+_MAX_BYTES = 128 * 1024 * 1024
+_MAX_COUNT = 16
+
+_SPARE_SHARE = 0.125
+"""The part of the room for files that nobody has. Only these cost memory: the others would exist anyway."""
 
 
 class _PooledFile(MemoryFile):
@@ -58,7 +61,7 @@ class FilePool:
 
     def may_reuse(self, size_bytes: int) -> bool:
         """Whether files of this size are kept long enough to be filled again, if a node has them in between."""
-        return MIN_BYTES <= size_bytes <= self._max_bytes // 2
+        return MIN_BYTES <= size_bytes <= self._max_bytes // 4
 
     def fill(self, pieces: Sequence[Large]) -> MemoryFile:
         """A file with these pieces, one after the other. The receiver cannot write to it.
@@ -85,15 +88,9 @@ class FilePool:
             pooled.refill(pieces)
         exported = MemoryFile(reopen(pooled.fileno, access), size)
         self._files.append(pooled)
-        while self._has_too_many():
+        while len(self._files) > _MAX_COUNT or sum(map(len, tuple(self._files))) > self._max_bytes:
             self._evict()
         return exported
-
-    def _has_too_many(self) -> bool:
-        """Only a few files may use the second half of the room, so that frames hold little memory for each process."""
-        pooled = tuple(self._files)
-        max_bytes = self._max_bytes if len(pooled) <= _MAX_COUNT // 2 else self._max_bytes // 2
-        return len(pooled) > _MAX_COUNT or sum(map(len, pooled)) > max_bytes
 
     def clear(self) -> None:
         """Release all files. If another process uses one, its memory is freed when that process releases it."""
@@ -108,13 +105,20 @@ class FilePool:
         if os.getpid() != self._pid:  # The parent process, from which this one was forked, also fills them.
             self._pid = os.getpid()
             self.clear()
+        found, room_bytes = None, _SPARE_SHARE * self._max_bytes
         with suppress(IndexError):  # As above.
             for _ in range(len(self._files)):
                 pooled = self._files.popleft()
-                if size <= len(pooled) <= 2 * size and _is_exclusive(pooled.fileno):
-                    return pooled
-                self._files.append(pooled)
-        return None
+                if not _is_exclusive(pooled.fileno):
+                    self._files.append(pooled)
+                elif found is None and size <= len(pooled) <= 2 * size:
+                    found = pooled
+                elif len(pooled) <= room_bytes:
+                    room_bytes -= len(pooled)
+                    self._files.append(pooled)
+                else:
+                    pooled.close()
+        return found
 
 
 def reopen(fileno: int, flags: int) -> int:

@@ -121,6 +121,17 @@ def test_pool_size_is_bounded() -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
+def test_files_that_others_have_stay_and_few_others_do() -> None:
+    files = FilePool(16 * SIZE)
+    held = [fill(files, b"a") for _ in range(12)]
+    assert len(files) == 12
+    for each in held:
+        os.close(each)
+    os.close(fill(files, b"b"))
+    assert len(files) == 3
+    files.clear()
+
+
 def test_much_larger_file_is_not_reused_for_small_value(files: FilePool) -> None:
     large = fill(files, b"a", 5 * SIZE)
     number = inode(large)
