@@ -153,7 +153,7 @@ class _Computation:
         given = {each: data[each] for each in data if isinstance(self._plan.graph.get(each), DataNode)}
         if key in self._plan.writes:
             return self._files.of_writer(task, given)
-        return self._files.of_reader(task, given) if self._is_spread else {}
+        return self._files.of_reader(key_split(key), task, given) if self._is_spread else {}
 
     def _call(self, key: Any, task: Any, data: Mapping[Any, Any], stamps: Stamps) -> CallFuture[Any]:
         if key in self._siblings and key not in self._homes:
@@ -185,7 +185,7 @@ class _Computation:
         elif path := missed_file(error):
             self._unseen.add(path)
             if key not in self._plan.writes:
-                self._warn(f"a node does not see {path}, so this program runs the tasks that read it", key_split(key))
+                self._warn(f"a node lacks {path} or has another version, so this program reads it", key_split(key))
             run_here()
         else:
             answer.set_exception(error)

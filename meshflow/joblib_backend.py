@@ -22,6 +22,7 @@ Source: joblib, "Custom backend API" (1.5).
 
 import os
 import secrets
+import socket
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import asdict
@@ -31,9 +32,10 @@ from typing import Any
 
 from joblib.parallel import AutoBatchingMixin, BatchedCalls, ParallelBackendBase, register_parallel_backend
 
-from meshflow.client.adapters import NamedFunction, slot_count
+from meshflow.client.adapters import NamedFunction, serving_members, slot_count
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
+from meshflow.pickling.arrays import memory_map_of, shared_view
 from meshflow.pickling.initializer import Initialized, dump_initargs
 from meshflow.session.calls.calls import CallOptions
 from meshflow.session.calls.future import CallFuture
@@ -97,6 +99,8 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._pending: set[Future[Any]] = set()
         """The batches whose results joblib does not know yet."""
         self._caller: BatchCallerState | None = None
+        self._is_near: bool | None = None
+        """Whether calls can share the memory maps of the program; None: this `Parallel` has had none."""
         self._reported = Condition()
         self._callbacks = ThreadPoolExecutor(_MAX_THREADS, "meshflow-joblib")
 
@@ -113,7 +117,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def start_call(self) -> None:
         """A `Parallel` begins. All its batches have the settings that this thread has now."""
-        self._caller = BatchCallerState()
+        self._caller, self._is_near = BatchCallerState(), None
 
     def submit(self, func: BatchedCalls, callback: Callback | None = None) -> Future[Any]:
         """Submit a batch. `callback` is called with its future after its end."""
@@ -156,9 +160,21 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         kind = NamedFunction(self._batch_runner(), getattr(function, "__name__", type(function).__name__))
         caller = self._caller or BatchCallerState()
         functions = caller.numbered([each[0] for each in batch.items])
-        batch.items = [(each, *rest) for each, (_, *rest) in zip(functions, batch.items, strict=True)]
+        batch.items = [
+            (each, tuple(map(self._argument, arguments)), {name: self._argument(keywords[name]) for name in keywords})
+            for each, (_, arguments, keywords) in zip(functions, batch.items, strict=True)
+        ]
         with caller.submitting():
             return self._get_client().options(**asdict(self._options)).submit(kind, batch)
+
+    def _argument(self, value: object) -> object:
+        """With joblib, calls may return their results in a memory map. What they write to a copy would be lost."""
+        if memory_map_of(value) is None:
+            return value
+        if self._is_near is None:
+            hosts = {member.host for member in serving_members(self._get_client(), self._options.queue)}
+            self._is_near = hosts == {socket.gethostname()} and not self._options.cache
+        return shared_view(value, is_near=self._is_near)
 
     def _batch_runner(self) -> Callable[..., Any]:
         """The function that the mesh calls with each batch."""

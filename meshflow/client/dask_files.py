@@ -1,25 +1,27 @@
 """The files of Dask's tasks. A node runs such a task only if it sees them as the program does.
 
-Most readers raise an error for a missing file. But Zarr takes missing chunks for empty ones, and a writer would leave
-its files on the disks of the nodes. So these tasks carry *stamps*: files that the node compares first.
+A node may lack a file or have an older copy of it, and a writer would leave its files on the disks of the nodes. So the
+tasks of Dask's and xarray's readers and writers carry *stamps*: files that the node compares first.
 """
 
 import errno
 import os
 import re
-import sys
 import tempfile
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any
 
-from meshflow.pickling.pickler import visit
+from meshflow.pickling.arrays import ZARR_FILES, zarr_folder
+from meshflow.pickling.pickler import is_by_reference, visit
+from meshflow.pickling.random_streams import captured_values
 
 Stamps = dict[str, tuple[int, int]]
 """The size and time of files."""
 
-_ZARR_FILES = ("zarr.json", ".zarray", ".zgroup")
+_READERS = ("OpenFile", "ParquetFunctionWrapper", "FragmentWrapper", "CachingFileManager")
+"""The program has read the beginning of their files, and has made the graph for this content."""
 
 _PATH_IN_TEXT = re.compile(r"'([^']+)'|(/[^\s']+)")
 
@@ -31,6 +33,8 @@ class Files:
         self._made = ExitStack()
         self._probes: dict[str | None, Stamps | None] = {}
         self._of_data: dict[Any, Stamps] = {}
+        self._kinds_read: dict[str, bool] = {}
+        """Whether the first task of each kind has files. If not, its others are not searched."""
 
     def __enter__(self) -> "Files":
         return self
@@ -39,15 +43,16 @@ class Files:
         with suppress(OSError):  # A task has removed the folder.
             self._made.close()
 
-    def of_reader(self, task: object, data: Mapping[Any, object]) -> Stamps:
-        """Those of the Zarr stores that a task has, also in the `data` of its graph."""
-        if "zarr" not in sys.modules:
+    def of_reader(self, kind: str, task: object, data: Mapping[Any, object]) -> Stamps:
+        """Those of the files that a task of this kind reads, also in the `data` of its graph."""
+        if not self._kinds_read.get(kind, True):
             return {}
-        stamps = _zarr_stamps(task)
+        stamps = _stamps(_Search(task).read)
         for key, value in data.items():
             if key not in self._of_data:
-                self._of_data[key] = _zarr_stamps(value)
+                self._of_data[key] = _stamps(_Search(value).read)
             stamps |= self._of_data[key]
+        self._kinds_read.setdefault(kind, bool(stamps))
         return stamps
 
     def of_writer(self, task: Any, data: Mapping[Any, object]) -> Stamps | None:
@@ -93,33 +98,48 @@ def _stamps(paths: Iterable[str]) -> Stamps:
     return stamps
 
 
-def _zarr_stamps(value: object) -> Stamps:
-    return _stamps(os.path.join(folder, name) for folder in _Search(value).stores for name in _ZARR_FILES)
-
-
 class _Search:
     """Finds the places of files in a value, wherever they are nested."""
 
     def __init__(self, value: object) -> None:
-        self.stores: set[str] = set()
-        """The folders of Zarr stores."""
         self.folders: set[str | None] = set()
-        """These, and those of open files and Parquet writers; None: a service that every host reaches."""
+        """Those of Zarr stores, open files and Parquet writers; None: a service that every host reaches."""
+        self._stores: set[str] = set()
+        self._paths: set[str] = set()
+        self._has_reader = False
+        self._functions: set[FunctionType] = set()
+        self._search(value)
+
+    @property
+    def read(self) -> list[str]:
+        """The files that show whether a host has the same input."""
+        of_stores = [os.path.join(folder, name) for folder in self._stores for name in ZARR_FILES]
+        return [*of_stores, *filter(os.path.isfile, self._paths if self._has_reader else ())]
+
+    def _search(self, value: object) -> None:
         with suppress(Exception):  # Such a task is not sent to a node.
             visit(value, self._note)
 
     def _note(self, part: Any) -> bool:
         """Returns whether nothing is to be found inside this part."""
         kind = type(part)
-        if kind.__name__ in ("LocalStore", "DirectoryStore") and kind.__module__.startswith("zarr."):
-            self.stores.add(folder := os.fspath(getattr(part, "root", None) or part.path))
+        self._has_reader |= kind.__name__ in _READERS
+        if kind is str and part.startswith("/"):
+            self._paths.add(part)
+        elif kind is FunctionType and part not in self._functions and not is_by_reference(part):
+            self._functions.add(part)
+            for each in (*captured_values(part), *map(part.__globals__.get, part.__code__.co_names)):
+                self._search(each)
+        elif folder := zarr_folder(part):
+            self._stores.add(folder)
             self.folders.add(folder)
         elif kind.__name__ in ("OpenFile", "ToParquetFunctionWrapper", "FsspecStore") and hasattr(part, "fs"):
             if "file" in part.fs.protocol:
+                self._paths.add(part.path)
                 self.folders.add(os.path.dirname(part.path) if kind.__name__ == "OpenFile" else part.path)
-                self.stores.update([part.path] if kind.__name__ == "FsspecStore" else ())
             elif getattr(part.fs, "async_impl", False) and not hasattr(part.fs, "sync_fs"):  # As S3 and HTTP.
                 self.folders.add(None)
         else:
-            return isinstance(part, FunctionType | type | bytes | str) or kind.__module__.startswith("pandas")
+            is_plain = isinstance(part, FunctionType | ModuleType | type | bytes | str)
+            return is_plain or kind.__module__.startswith("pandas")
         return True

@@ -244,12 +244,16 @@ def dump_to_file(value: object, file: IO[bytes]) -> None:
 
 def visit(value: object, is_leaf: Callable[[Any], bool]) -> None:
     """Call `is_leaf` with each part of a value, as pickle finds them. Raises as pickle does."""
+    visitor = _Visitor(io.BytesIO(), 5, buffer_callback=lambda _: None)
+    visitor.is_leaf = is_leaf
+    visitor.dump(value)
 
-    class Visitor(pickle.Pickler):
-        def persistent_id(self, part: Any) -> object:
-            return 0 if is_leaf(part) else None
 
-    Visitor(io.BytesIO(), 5, buffer_callback=lambda _: None).dump(value)
+class _Visitor(pickle.Pickler):
+    is_leaf: Callable[[Any], bool]
+
+    def persistent_id(self, part: Any) -> object:
+        return 0 if self.is_leaf(part) else None
 
 
 def dump_simple(value: object) -> bytes:
@@ -313,6 +317,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return _reduce_user_definition(obj)
         if generator := reducers.reduce_generator(obj):
             return generator
+        if type(obj).__name__ in arrays.ZARR_STORES and (store := arrays.reduce_zarr_store(obj)):
+            return store
         if manager_proxies.is_proxy(obj):
             return manager_proxies.reduce_proxy(obj)
         if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := reducers.reduce_module(obj)):

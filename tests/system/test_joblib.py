@@ -212,3 +212,15 @@ def test_scikit_learn_results_match_local_computation() -> None:
         return [search.best_params_, forest.predict(data).tolist(), scores.tolist()]
 
     assert outcome(None) == outcome(1)
+
+
+def test_calls_on_the_host_of_the_program_fill_its_memory_map(tmp_path: Path) -> None:
+    numpy = pytest.importorskip("numpy")
+    mapped = numpy.memmap(tmp_path / "out.raw", float, "w+", offset=16, shape=(3, 4))
+
+    def fill(number, *, column):
+        column[:] = number
+        column.flush()
+
+    Parallel()(delayed(fill)(number, column=mapped[:0:-1, number]) for number in range(4))
+    assert mapped.tolist() == [[0, 0, 0, 0], [0, 1, 2, 3], [0, 1, 2, 3]]
