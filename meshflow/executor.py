@@ -270,6 +270,11 @@ class _Pool:
         state = "broken, " if self.broken else "shut down, " if self._is_shut_down else ""
         return state + describe_counts(*self.counts())
 
+    @property
+    def is_own_thread(self) -> bool:
+        """As in `CallSender`."""
+        return self._sender.is_own_thread
+
     def counts(self) -> tuple[int, int]:
         """The number of calls on nodes, and of those that wait here."""
         return self._sender.counts()

@@ -1,6 +1,8 @@
 """Arguments that do not exist yet: futures, alone or inside lists, tuples and dicts."""
 
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable
+from copy import copy
 from typing import Any
 
 from meshflow.moved import stored_as
@@ -57,6 +59,10 @@ def map_leaves(value: Any, new: Callable[[Any], Any]) -> Any:
         return kind([map_leaves(part, new) for part in value])
     if kind is dict:
         return {key: map_leaves(part, new) for key, part in value.items()}
+    if kind is OrderedDict or kind is defaultdict:
+        copied = copy(value)  # With its attributes.
+        copied.update(map_leaves(dict(value), new))
+        return copied
     if isinstance(value, tuple) and hasattr(kind, "_make"):
         return kind._make([map_leaves(part, new) for part in value])
     return new(value)

@@ -106,6 +106,32 @@ def test_a_callback_can_read_its_own_result_and_that_of_another_call(program):
     assert program(code) == (2, 1)
 
 
+def test_a_callback_that_would_wait_for_ever_gets_an_error(program):
+    code = """
+    def wait_for_another(done):
+        try:
+            client.submit(last, done).result()
+        except Exception as error:
+            seen.put(str(error))
+    import concurrent.futures
+    gate, seen = concurrent.futures.Future(), queue.Queue()
+    client.submit(make, gate).add_done_callback(wait_for_another)
+    gate.set_result(1)
+    seen.get()
+    """
+    assert "cannot wait for a call of its client" in program(code)
+
+
+def test_futures_may_be_in_the_dicts_of_collections(program):
+    code = """
+    from collections import OrderedDict, defaultdict
+    made = client.submit(make, 3)
+    given = OrderedDict(x=made), defaultdict(list, x=made)
+    client.gather(client.map(lambda each: (type(each).__name__, last(each["x"])), given))
+    """
+    assert program(code) == [("OrderedDict", 3), ("defaultdict", 3)]
+
+
 def test_futures_have_their_results_after_the_client_is_closed(program, three):
     program("""
     first = client.submit(make, 1)
@@ -142,6 +168,8 @@ def test_the_executor_and_the_async_client_have_the_same_values(program):
 )
 def test_data_larger_than_a_message_leaves_the_program_once_and_reaches_each_host_once(program, three, calls):
     program("""
+    import meshflow.values.fanout
+    meshflow.values.fanout._SLOW_BYTES_PER_S = 1e6  # A busy machine must not look like a slow receiver.
     array = numpy.arange(9_000_000.0)
     def slowly(array):
         time.sleep(0.2)
@@ -150,7 +178,7 @@ def test_data_larger_than_a_message_leaves_the_program_once_and_reaches_each_hos
     before = [node.host.traffic() for node in three.nodes]
     values, sent, _ = program.megabytes(f"client.gather({calls})")
     assert values == [8_999_999] * 9
-    assert sent < 2.3 * 72  # A second copy is sent if the first is slow, as on a busy machine.
+    assert sent < 85
     assert all((node.host.traffic() - was).received_bytes < 85e6 for node, was in zip(three.nodes, before, strict=True))
 
 

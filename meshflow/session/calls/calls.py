@@ -272,6 +272,10 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
 class CallSender(Protocol):
     """Sends calls to nodes, in a thread of its own; `ClientLoop` is one."""
 
+    @property
+    def is_own_thread(self) -> bool:
+        """Whether this is its thread, which also runs the callbacks of futures."""
+
     def send(self, calls: Sequence[Call], code: bytes) -> None:
         """Send calls of one function with the pickled code `code`. The `mark` of each call is its `Outcome`."""
 
@@ -393,6 +397,11 @@ class Calls:
         if sender is not None:
             sender.close()
         self._deferred.close()
+
+    def check_wait(self) -> None:
+        """Raises UsageError: no call can end while this thread waits."""
+        if (sender := self._sender) is not None and sender.is_own_thread:
+            raise UsageError("a callback cannot wait for a call of its client; give that call a callback too")
 
     def describe(self) -> str:
         """The number of running and waiting calls, in words."""

@@ -121,6 +121,8 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         if self._state != FINISHED or self.held is not None or self._exception is not None:  # In this order.
             __tracebackhide__ = True  # Users of notebooks look for their own lines.
             self.call.is_wanted = True
+            if timeout is None and self._state == PENDING:
+                self.owner.check_wait()
             self.exception(timeout)
             self._fetch(timeout)
             error = self._exception

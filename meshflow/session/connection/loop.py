@@ -299,8 +299,13 @@ class ClientLoop:
         self._stop(None)
 
     @property
+    def is_own_thread(self) -> bool:
+        """As in `CallSender`."""
+        return threading.current_thread() is self._thread
+
+    @property
     def _is_awaitable(self) -> bool:
-        return not self._has_ended and threading.current_thread() is not self._thread
+        return not self._has_ended and not self.is_own_thread
 
     def _wait_for(self, action: Callable[[], object]) -> None:
         is_done = threading.Event()
@@ -365,7 +370,7 @@ class ClientLoop:
 
     def pause(self, result: HeldResult) -> None:
         """Wait a moment for a result. In a callback of a future, this makes a turn in which no other future ends."""
-        if threading.current_thread() is not self._thread:
+        if not self.is_own_thread:
             result.arrived.wait(5 * _STEP_S)
         elif self._has_ended or self._is_closing:
             self._read_inbox()
@@ -403,7 +408,7 @@ class ClientLoop:
             return  # A fork does not have this thread, and the calls do not belong to it.
         self._is_closing = True
         self._post(lambda: ())
-        if threading.current_thread() is not self._thread:
+        if not self.is_own_thread:
             self._thread.join(timeout_s)
 
     def _post(self, action: Callable[[], Sequence[Effect | EndLease]]) -> None:
