@@ -144,8 +144,9 @@ def _start_dask(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Sequen
 def _start_ray(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Sequence[str]:
     """A program of Ray needs a node on its host, which gets no slots."""
     first, here = next(iter(workers)), lab.hosts["program"]
-    address = f"{first.ip}:{_PORT}"
+    address, token = f"{first.ip}:{_PORT}", os.urandom(32).hex()
     for host, slots in (workers | {here: 0}).items():
+        host.environment |= {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token}
         role = ("--head", f"--port={_PORT}", "--include-dashboard=false") if host is first else ("--address", address)
         options = (f"--node-ip-address={host.ip}", f"--num-cpus={slots}", f"--object-store-memory={_RAY_STORE_BYTES}")
         if _start(lab, host, opened, "-m", "benchmarks.ray_start", *role, *options).wait(_PATIENCE_S):
