@@ -505,6 +505,7 @@ class Node:
 
     def _refresh_members(self) -> None:
         self._runs.set_members(self.membership.nodes())
+        self._worker.has_hosts = self._runs.dispatcher.has_hosts
 
     def _watch(self, sender: NodeId, watch: Watch, now: float) -> list[Effect]:
         if sender in self.membership.members:

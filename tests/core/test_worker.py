@@ -99,6 +99,7 @@ def test_jobs_queued_behind_long_task_are_returned_and_no_credit_is_granted() ->
 @pytest.mark.parametrize(("took_s", "share", "ahead"), [(0.05, 9, 1), (0.05, 1, 0), (0.2, 9, 0)])
 def test_one_job_waits_behind_a_brief_task_if_there_are_enough(took_s: float, share: int, ahead: int) -> None:
     working = Working(slots=1)
+    working.worker.has_hosts = True
     working.run(0)
     working.worker.finished(finished(attempt(0)), took_s)
     working.worker.flush(took_s)
@@ -149,7 +150,7 @@ def test_short_tasks_are_prefetched_beyond_slots() -> None:
     assert working.offer(now=0.001) == [Demand(22, 0)]
 
 
-@pytest.mark.parametrize(("took_s", "ahead"), [(0.006, 83), (0.03, 16), (0.05, 1), (0.15, 0)])
+@pytest.mark.parametrize(("took_s", "ahead"), [(0.006, 83), (0.03, 16), (0.05, 0)])
 def test_short_steps_with_files_are_prefetched_further(took_s: float, ahead: int) -> None:
     working = Working(slots=1)
     working.run(0)

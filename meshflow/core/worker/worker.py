@@ -86,6 +86,8 @@ class Worker:
     def __init__(self, settings: WorkerSettings, asks: PendingAsks, spool: Spool | None = None) -> None:
         self.settings = settings
         self.is_draining, self.done_count = False, 0
+        self.has_hosts = False
+        """Whether the members are on several hosts, so that a round trip to an owner takes time."""
         self._credit = Credit(settings.linger_s)
         self.bookings = Bookings(settings.slots, settings.capacity)
         self._plain_until = -math.inf
@@ -497,7 +499,7 @@ class Worker:
     def _least_ahead(self, now: float) -> int:
         """One job waits behind brief ones that keep ending, as long as no other node is idle."""
         is_moving = now < self._ended_at + self.settings.stale_s and self._pace.is_brief
-        return min(self.settings.max_prefetch, int(is_moving and self._credit.has_backlog))
+        return min(self.settings.max_prefetch, int(self.has_hosts and is_moving and self._credit.has_backlog))
 
     @property
     def _gathers_until(self) -> float:
