@@ -98,6 +98,11 @@ class Credit:
         return bool(self._busy)
 
     @property
+    def backlog_count(self) -> int:
+        """The number of such owners."""
+        return len(self._busy)
+
+    @property
     def is_wanted(self) -> bool:
         """Whether an owner has jobs for which it has got no credit."""
         return any(owner not in self._unused for owner in self._demanding)

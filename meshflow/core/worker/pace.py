@@ -14,7 +14,7 @@ about the next one."""
 _SHORTEST_S = 3e-5
 """The time that any task of a pack costs in its process, on this node and at its owner, however short it is."""
 
-_BRIEF_S = 0.1
+BRIEF_S = 0.1
 """Beside a shorter task, the round trip to its owner is a notable part of the time."""
 
 _KINDS: dict[type, str] = {LeaseJob: "lease", BatchJob: "calls"}
@@ -82,7 +82,7 @@ class Pace:
     @property
     def is_brief(self) -> bool:
         """Whether a slot should have its next job before the running one ends, however few fit into the horizon."""
-        return self._kind in ("task", "calls") and self.jobs_in(_BRIEF_S) > 0
+        return self._kind in ("task", "calls") and self.jobs_in(BRIEF_S) > 0
 
     def jobs_in(self, seconds: float) -> int:
         """The number of jobs that a slot performs in this time; 0 before anything was measured."""

@@ -26,7 +26,7 @@ from meshflow.core.worker.callers import Callers
 from meshflow.core.worker.credit import Credit
 from meshflow.core.worker.held_jobs import NO_OWNER, HeldJob, HeldJobs
 from meshflow.core.worker.outbox import FEW_REPORTS, FEW_REPORTS_DELAY, Outbox, Outboxes
-from meshflow.core.worker.pace import Pace, kind_of, median_s
+from meshflow.core.worker.pace import BRIEF_S, Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
 from meshflow.core.worker.signals import PendingSignals
 from meshflow.core.worker.worker_settings import WorkerSettings
@@ -180,7 +180,7 @@ class Worker:
     def forfeited(self, sender: NodeId, count: int, share: int) -> None:
         """An owner gives up credit, because it sends a long job. No jobs are taken in advance for now."""
         self._credit.arrived(sender, max(0, count), share)
-        self._pace.raise_estimate(2 * self.settings.horizon_s * self.settings.slots)
+        self._pace.raise_estimate(2 * max(BRIEF_S, self.settings.horizon_s * self.settings.slots))
 
     def needed(self, run: RunId, values: tuple[Value, ...]) -> None:
         """A job that may come next needs these values. Those of the jobs that are here are fetched first."""
@@ -497,9 +497,10 @@ class Worker:
         return max(most, self._least_ahead(now) if slots else 0)
 
     def _least_ahead(self, now: float) -> int:
-        """One job waits behind brief ones that keep ending, as long as no other node is idle."""
+        """One job waits behind brief ones that keep ending, as long as no other node is idle. Several owners could not
+        share it fairly."""
         is_moving = now < self._ended_at + self.settings.stale_s and self._pace.is_brief
-        return min(self.settings.max_prefetch, int(self.has_hosts and is_moving and self._credit.has_backlog))
+        return min(self.settings.max_prefetch, int(self.has_hosts and is_moving and self._credit.backlog_count == 1))
 
     @property
     def _gathers_until(self) -> float:
