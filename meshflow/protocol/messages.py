@@ -170,7 +170,7 @@ class Work(Struct, tag=9):
 
 
 class Forfeited(Struct, tag=51):
-    """Owner to node: my next jobs end with a long one for your last slot, so I give up the rest of my credit."""
+    """Owner to node: a long job takes your last slot, or would have to wait for one, so I give up my other credit."""
 
     count: int
     backlog: int

@@ -47,6 +47,21 @@ def test_node_gets_no_more_jobs_than_its_credit() -> None:
     assert made.waiting == {}
 
 
+def test_a_long_job_is_not_sent_to_a_full_node_unless_it_insists() -> None:
+    class Full:
+        def is_long(self, task: int) -> bool:
+            return True
+
+        def count_at(self, node: NodeId) -> int:
+            return 100
+
+    made = dispatcher(member(ANN, build=BUILD), waiting=2)
+    made.demand(ANN, granted=3, received=0, now=0.0)
+    assert made.assign(0.0, runs={RUN: Full()}) == [Allotment(ANN, (), backlog=2, forfeited=3)]
+    made.demand(ANN, granted=4, received=3, now=0.1)  # Its tasks have lent a slot.
+    assert made.assign(0.1, runs={RUN: Full()}) == [Allotment(ANN, jobs(1), backlog=1, forfeited=0)]
+
+
 def test_jobs_are_dealt_round_robin_starting_with_most_credit() -> None:
     made = dispatcher(waiting=4)
     made.demand(ANN, 1, 0, 0.0)

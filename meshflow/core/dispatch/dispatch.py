@@ -14,6 +14,7 @@ Invariants:
 4. The work for a job does not grow with the number of nodes.
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
+   So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -89,6 +90,8 @@ class _Peer(Struct, frozen=False):
     sent_at: float = -math.inf
     has_reported: bool = False
     """Whether it has sent its totals since it became a member."""
+    is_exact: bool = False
+    """Whether it has forfeited credit since its last job, so that new credit stands for free slots."""
     codes: dict[str, None] = field(default_factory=dict)
 
     @property
@@ -427,6 +430,12 @@ class Dispatcher:
     def _distribute(self, queue: JobQueue, takers: list[NodeId], made: _Round) -> None:
         while takers and len(queue):
             run = made.runs.get(queue.next_run)
+            if run and run.is_long and run.is_long(queue.next_task):
+                free_slots = self._free_slots(run, made)
+                for taker in [each for each in takers if free_slots(each) <= 0 and not self._peers[each].is_exact]:
+                    self._forfeit(taker, made)
+                if not (takers := [taker for taker in takers if taker in self._with_credit]):
+                    return
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
             turns = (takers if run and run.is_long else takers * rounds)[: len(queue)]
@@ -448,12 +457,19 @@ class Dispatcher:
         jobs, state = made.jobs.setdefault(taker, []), self._peers[taker]
         jobs += given
         state.sent += len(given)
-        state.sent_at = made.now
+        state.sent_at, state.is_exact = made.now, False
         run = made.runs.get(given[-1].run)
-        is_long = run and run.is_long and run.is_long(given[-1].task)
-        if is_long and self._free_slots(run, made)(taker) <= 0 and self.build(taker) >= AHEAD_BUILD:
-            made.forfeited[taker], state.sent = state.credit, state.granted
+        if run and run.is_long and run.is_long(given[-1].task) and self._free_slots(run, made)(taker) <= 0:
+            self._forfeit(taker, made)
         self._note_credit(taker, state)
+
+    def _forfeit(self, taker: NodeId, made: _Round) -> None:
+        if self.build(taker) >= AHEAD_BUILD:
+            state = self._peers[taker]
+            made.jobs.setdefault(taker, [])
+            made.forfeited[taker] = made.forfeited.get(taker, 0) + state.credit
+            state.sent, state.sent_at, state.is_exact = state.granted, made.now, True
+            self._note_credit(taker, state)
 
     def _backlog_for(self, peer: NodeId, now: float) -> int:
         """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no

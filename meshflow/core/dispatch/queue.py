@@ -88,6 +88,11 @@ class JobQueue:
         """The dag run whose turn it is. The queue must not be empty."""
         return self._next_share(no_load).line.run
 
+    @property
+    def next_task(self) -> int:
+        """The task of that run whose turn it probably is."""
+        return self._next_share(no_load).line.first
+
     def urgency(self, run: RunId) -> tuple[bool, float | None]:
         """Whether tasks of a dag run wait that were put first, and the rank of its next; None: it has no tasks here."""
         return max((line.urgency for line in self._lines_of(run)), default=(False, None))

@@ -123,6 +123,11 @@ class RunQueue:
         return {home: None for home in self._at if home}
 
     @property
+    def first(self) -> int:
+        """The task that is next if homes are left aside. `front` must not be empty."""
+        return min(entries[0] for entries in self._at.values())[3]
+
+    @property
     def urgency(self) -> tuple[bool, float]:
         """Whether a task waits that was put first, and the highest rank of the next tasks."""
         heads = [entries[0] for entries in (*self._at.values(), self._with_home) if entries]
