@@ -14,7 +14,7 @@ Source: `dask.local.get_async`, on which dask's own schedulers of threads and pr
 
 import itertools
 import logging
-import os
+import pickle
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -22,19 +22,25 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+import cloudpickle
 import dask.config
 from dask._task_spec import Alias, DataNode
 from dask.local import get_async, get_sync
 from dask.utils import key_split
 
+from meshflow.client import dask_task
 from meshflow.client.adapters import NamedFunction, serving_members
 from meshflow.client.client import Client
-from meshflow.client.dask_files import Files, Stamps, compare, missed_file
+from meshflow.client.dask_files import Files, missed_file
 from meshflow.client.dask_graph import Plan, plan_of, siblings
+from meshflow.client.dask_task import Stamps
 from meshflow.client.local_mesh import shared_client
+from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.errors import PickleFailed
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.moved import stored_as
+from meshflow.pickling import pickler
+from meshflow.pickling.arrays import DeferredCall
 from meshflow.protocol.member import Member
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.references import HeldResult
@@ -118,6 +124,8 @@ class _Computation:
         self._names = {member.id: member.name for member in members}
         options: dict[NodeId, Any] = {node: {"queue": queue, "home": node} for node in (NO_NODE, *self._names)}
         self._scopes = {node: client.options(**each) for node, each in options.items()}
+        has_older = any(member.build < REFERENCES_BUILD for member in members)
+        self._run: Any = _run_by_value() if has_older else dask_task.run
         self._is_spread = any(member.host != socket.gethostname() for member in members)
         self._siblings = siblings(plan.graph) if self._is_spread else {}
         self._homes: dict[Any, NodeId] = {}
@@ -133,7 +141,7 @@ class _Computation:
         answer: Future[Any] = Future()
         end = partial(_end, answer, key)
         if isinstance(task, Alias):
-            end(data[task.target], _worker_id())
+            end(data[task.target], dask_task.worker_id())
             return answer
         run_here = partial(self._run_here, task, data, answer, end)
         if (stamps := self._stamps(key, task, data)) is not None and self._unseen.isdisjoint(stamps):
@@ -161,7 +169,7 @@ class _Computation:
         held = {each: value.future for each, value in data.items() if type(value) is _OnNode}
         here = {each: value for each, value in data.items() if each not in held}
         scope = self._scopes[self._homes.get(key, NO_NODE)]
-        future = scope.submit(NamedFunction(_run, key_split(key)), task, here, held, stamps)
+        future = scope.submit(NamedFunction(self._run, key_split(key)), task, here, held, stamps)
         if key in self._plan.wanted:
             future.want()
         self.pending.add(future)
@@ -193,7 +201,7 @@ class _Computation:
     def _run_here(self, task: Any, data: Mapping[Any, Any], answer: Future[Any], end: Callable[..., None]) -> None:
         def run() -> None:
             try:
-                end(task({key: _value(value) for key, value in data.items()}), _worker_id())
+                end(task({key: _value(value) for key, value in data.items()}), dask_task.worker_id())
             except BaseException as error:
                 answer.set_exception(error)
 
@@ -207,10 +215,9 @@ class _Computation:
             _LOG.warning("%s", text)
 
 
-def _run(task: Any, data: dict[Any, Any], held: Mapping[Any, tuple[Any, str]], stamps: Stamps) -> tuple[Any, str]:
-    """In a task process: the value of a task, and where it was made. `held` has such pairs of other tasks."""
-    compare(stamps)
-    return task(data | {key: value for key, (value, _) in held.items()}), _worker_id()
+def _run_by_value() -> DeferredCall:
+    with pickler.shipped_by_value([dask_task]):
+        return DeferredCall(pickle.loads, cloudpickle.dumps(dask_task.run))
 
 
 def _end(answer: Future[Any], key: Any, value: object, worker: str) -> None:
@@ -233,5 +240,5 @@ def _values(found: Any, keys: Any) -> Any:
 
 @stored_as("meshflow.dask_get", "_place")
 def _worker_id() -> str:
-    """The node and process of a task, for dask's diagnostics."""
-    return f"{socket.gethostname()}/{os.getpid()}"
+    """Programs of earlier versions send this function with each task."""
+    return dask_task.worker_id()

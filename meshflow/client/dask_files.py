@@ -4,21 +4,18 @@ A node may lack a file or have an older copy of it, and a writer would leave its
 tasks of Dask's and xarray's readers and writers carry *stamps*: files that the node compares first.
 """
 
-import errno
 import os
 import re
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from types import FunctionType, ModuleType
 from typing import Any
 
+from meshflow.client.dask_task import Stamps, stamps_of
 from meshflow.pickling.arrays import ZARR_FILES, zarr_folder
 from meshflow.pickling.pickler import is_by_reference, visit
 from meshflow.pickling.random_streams import captured_values
-
-Stamps = dict[str, tuple[int, int]]
-"""The size and time of files."""
 
 _READERS = ("OpenFile", "ParquetFunctionWrapper", "FragmentWrapper", "CachingFileManager")
 """The program has read the beginning of their files, and has made the graph for this content."""
@@ -47,10 +44,10 @@ class Files:
         """Those of the files that a task of this kind reads, also in the `data` of its graph."""
         if not self._kinds_read.get(kind, True):
             return {}
-        stamps = _stamps(_Search(task).read)
+        stamps = stamps_of(_Search(task).read)
         for key, value in data.items():
             if key not in self._of_data:
-                self._of_data[key] = _stamps(_Search(value).read)
+                self._of_data[key] = stamps_of(_Search(value).read)
             stamps |= self._of_data[key]
         self._kinds_read.setdefault(kind, bool(stamps))
         return stamps
@@ -70,15 +67,7 @@ class Files:
             file = self._made.enter_context(tempfile.NamedTemporaryFile(prefix=".meshflow-", dir=folder))  # noqa: SIM115
         except OSError:
             return None
-        return _stamps([os.path.join(folder, os.path.basename(file.name))])
-
-
-def compare(stamps: Stamps) -> None:
-    """Raises FileNotFoundError: this host does not have one of these files."""
-    here = _stamps(stamps)
-    for path in stamps:
-        if here.get(path) != stamps[path]:
-            raise FileNotFoundError(errno.ENOENT, "This host does not have the file of the program", path)
+        return stamps_of([os.path.join(folder, os.path.basename(file.name))])
 
 
 def missed_file(error: BaseException) -> str:
@@ -87,15 +76,6 @@ def missed_file(error: BaseException) -> str:
         return ""
     named = [error.filename] if error.filename else map("".join, _PATH_IN_TEXT.findall(str(error)))
     return next((os.fsdecode(path) for path in named if os.path.exists(path)), "")
-
-
-def _stamps(paths: Iterable[str]) -> Stamps:
-    stamps: Stamps = {}
-    for path in paths:
-        with suppress(OSError):
-            status = os.stat(path)
-            stamps[path] = status.st_size, int(status.st_mtime)  # Some file systems have whole seconds.
-    return stamps
 
 
 class _Search:

@@ -1,6 +1,9 @@
 """Dask's collections, and xarray on top of them, on a mesh of real processes."""
 
 import os
+import pickle
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,6 +19,7 @@ from tests.system.real_mesh import local_mesh
 dask = pytest.importorskip("dask", minversion="2025.1")
 from dask.callbacks import Callback  # noqa: E402
 
+from meshflow import dask_get  # noqa: E402
 from meshflow.dask_get import get  # noqa: E402
 
 pytestmark = pytest.mark.system
@@ -192,3 +196,11 @@ def test_tasks_of_the_program_share_one_thread(on_mesh: Get) -> None:
     """Values from different processes bring different locks for one library, such as HDF5."""
     thread_of = dask.delayed(lambda _: time.sleep(0.02) or threading.get_ident())
     assert len(set(dask.compute(*[thread_of(threading.Lock()) for _ in range(6)], scheduler=on_mesh))) == 1
+
+
+def test_what_an_older_node_gets_needs_no_module_of_this_version() -> None:
+    code = (
+        "import pickle, sys; sys.modules['meshflow'] = None; print(pickle.load(sys.stdin.buffer)(len, {}, {}, {})[0])"
+    )
+    sent = pickle.dumps(dask_get._run_by_value())
+    assert subprocess.check_output([sys.executable, "-c", code], input=sent).strip() == b"0"
