@@ -499,8 +499,9 @@ class Worker:
     def _least_ahead(self, now: float) -> int:
         """One job waits behind brief ones that keep ending, as long as no other node is idle. Several owners could not
         share it fairly."""
-        is_moving = now < self._ended_at + self.settings.stale_s and self._pace.is_brief
-        return min(self.settings.max_prefetch, int(self.has_hosts and is_moving and self._credit.backlog_count == 1))
+        if not self.has_hosts or self._credit.backlog_count != 1 or now >= self._ended_at + self.settings.stale_s:
+            return 0
+        return min(self.settings.max_prefetch, int(self._pace.is_brief))
 
     @property
     def _gathers_until(self) -> float:
