@@ -26,7 +26,6 @@ WORK = {
     "pairs": ("32 pairs", "workflow", "pairs"),
     "one_for_all": ("one value for 64 tasks", "workflow", "one_for_all"),
     "1gb": ("1 GB to the program", "workflow", "result", 125_000_000),
-    "3gb": ("3 GB to the program", "workflow", "result", 375_000_000),
 }
 """The title of each, and what `Cluster.do` gets."""
 
