@@ -14,7 +14,6 @@ Source: `dask.local.get_async`, on which dask's own schedulers of threads and pr
 
 import itertools
 import logging
-import pickle
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -22,7 +21,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-import cloudpickle
 import dask.config
 from dask._task_spec import Alias, DataNode
 from dask.local import get_async, get_sync
@@ -40,7 +38,6 @@ from meshflow.errors import PickleFailed
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler
-from meshflow.pickling.arrays import DeferredCall
 from meshflow.protocol.member import Member
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.references import HeldResult
@@ -125,7 +122,7 @@ class _Computation:
         options: dict[NodeId, Any] = {node: {"queue": queue, "home": node} for node in (NO_NODE, *self._names)}
         self._scopes = {node: client.options(**each) for node, each in options.items()}
         has_older = any(member.build < REFERENCES_BUILD for member in members)
-        self._run: Any = _run_by_value() if has_older else dask_task.run
+        self._run: Any = pickler.by_value(dask_task.run) if has_older else dask_task.run
         self._is_spread = any(member.host != socket.gethostname() for member in members)
         self._siblings = siblings(plan.graph) if self._is_spread else {}
         self._homes: dict[Any, NodeId] = {}
@@ -161,7 +158,7 @@ class _Computation:
         given = {each: data[each] for each in data if isinstance(self._plan.graph.get(each), DataNode)}
         if key in self._plan.writes:
             return self._files.of_writer(task, given)
-        return self._files.of_reader(key_split(key), task, given) if self._is_spread else {}
+        return self._files.of_reader(task, given) if self._is_spread else {}
 
     def _call(self, key: Any, task: Any, data: Mapping[Any, Any], stamps: Stamps) -> CallFuture[Any]:
         if key in self._siblings and key not in self._homes:
@@ -213,11 +210,6 @@ class _Computation:
         if self._is_spread and kind not in self._warned:
             self._warned.add(kind)
             _LOG.warning("%s", text)
-
-
-def _run_by_value() -> DeferredCall:
-    with pickler.shipped_by_value([dask_task]):
-        return DeferredCall(pickle.loads, cloudpickle.dumps(dask_task.run))
 
 
 def _end(answer: Future[Any], key: Any, value: object, worker: str) -> None:

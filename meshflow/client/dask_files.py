@@ -30,8 +30,6 @@ class Files:
         self._made = ExitStack()
         self._probes: dict[str | None, Stamps | None] = {}
         self._of_data: dict[Any, Stamps] = {}
-        self._kinds_read: dict[str, bool] = {}
-        """Whether the first task of each kind has files. If not, its others are not searched."""
 
     def __enter__(self) -> "Files":
         return self
@@ -40,16 +38,13 @@ class Files:
         with suppress(OSError):  # A task has removed the folder.
             self._made.close()
 
-    def of_reader(self, kind: str, task: object, data: Mapping[Any, object]) -> Stamps:
-        """Those of the files that a task of this kind reads, also in the `data` of its graph."""
-        if not self._kinds_read.get(kind, True):
-            return {}
+    def of_reader(self, task: object, data: Mapping[Any, object]) -> Stamps:
+        """Those of the files that a task reads, also in the `data` of its graph."""
         stamps = stamps_of(_Search(task).read)
         for key, value in data.items():
             if key not in self._of_data:
                 self._of_data[key] = stamps_of(_Search(value).read)
             stamps |= self._of_data[key]
-        self._kinds_read.setdefault(kind, bool(stamps))
         return stamps
 
     def of_writer(self, task: Any, data: Mapping[Any, object]) -> Stamps | None:

@@ -12,14 +12,15 @@ from typing import Any
 
 import pytest
 
+from meshflow.client import dask_task
 from meshflow.client.client import Client
 from meshflow.packing.calls import RemoteTraceback
+from meshflow.pickling import pickler
 from tests.system.real_mesh import local_mesh
 
 dask = pytest.importorskip("dask", minversion="2025.1")
 from dask.callbacks import Callback  # noqa: E402
 
-from meshflow import dask_get  # noqa: E402
 from meshflow.dask_get import get  # noqa: E402
 
 pytestmark = pytest.mark.system
@@ -202,5 +203,5 @@ def test_what_an_older_node_gets_needs_no_module_of_this_version() -> None:
     code = (
         "import pickle, sys; sys.modules['meshflow'] = None; print(pickle.load(sys.stdin.buffer)(len, {}, {}, {})[0])"
     )
-    sent = pickle.dumps(dask_get._run_by_value())
+    sent = pickle.dumps(pickler.by_value(dask_task.run))
     assert subprocess.check_output([sys.executable, "-c", code], input=sent).strip() == b"0"

@@ -33,9 +33,15 @@ def shared(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def program(shared):
+def mesh(shared):
     need_lab()
-    with running_mesh(shared, [1, 1]) as mesh, program_on(mesh.lab.hosts["program"], BEGINNING) as started:
+    with running_mesh(shared, [1, 1]) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def program(mesh):
+    with program_on(mesh.lab.hosts["program"], BEGINNING) as started:
         yield started
 
 
@@ -91,26 +97,37 @@ def test_a_call_with_zarr_that_its_node_does_not_see_fails(program, shared):
     assert "No such file or directory: '/tmp/d.zarr/" in unseen
 
 
+def write_everywhere(mesh, path, kind):
+    """A table of ten ones on the host of the program, and an older one of sevens on the others."""
+    for name, host in mesh.lab.hosts.items():
+        number = 1 if name == "program" else 7
+        table = f"pandas.DataFrame({{'n': [{number}] * 10}})" + ".to_xarray()" * (kind == "netcdf")
+        code = f"import os, pandas; {table}.to_{kind}('{path}'); os.utime('{path}', (0, 100 - {number}))"
+        host.run(host.python, "-c", code)
+
+
 @pytest.mark.parametrize("kind", ["csv", "parquet", "netcdf"])
-def test_an_older_copy_of_a_file_on_the_nodes_is_not_read(program, kind):
-    read = {"netcdf": "xarray.open_dataset(path, chunks={})"}.get(kind, f"dask.dataframe.read_{kind}(path)")
-    code = f"""
-    import meshflow, time
-    path = '/tmp/copied.{kind}'
-    def write(number):
-        table = pandas.DataFrame({{"n": [number] * 10}})
-        (table.to_xarray() if '{kind}' == 'netcdf' else table).to_{kind}(path)
-        os.utime(path, (number, number))
-        time.sleep(0.2)
-        return socket.gethostname()
-    with meshflow.Client() as client:
-        written = set()
-        while len(written) < 2:
-            written.update(client.gather(client.map(write, [7, 7])))
-    write(1)
-    int({read}.n.sum().compute())
+def test_an_older_copy_of_a_file_on_the_nodes_is_not_read(mesh, program, kind):
+    write_everywhere(mesh, path := f"/tmp/copied.{kind}", kind)
+    read = (
+        f"xarray.open_dataset('{path}', chunks={{}})" if kind == "netcdf" else f"dask.dataframe.read_{kind}('{path}')"
+    )
+    assert program(f"int({read}.n.sum().compute())") == 10
+
+
+def test_a_file_is_compared_although_an_earlier_task_of_its_function_has_none(mesh, program):
+    write_everywhere(mesh, "/tmp/later.csv", "csv")
+    code = """
+    import fsspec
+    def total(file, *earlier):
+        if file is None:
+            return 0
+        with file as opened:
+            return int(pandas.read_csv(opened).n.sum())
+    first = dask.delayed(total)(None)
+    dask.compute(first, dask.delayed(total)(fsspec.open("/tmp/later.csv"), first))
     """
-    assert program(code) == 10
+    assert program(code) == (0, 10)
 
 
 def test_joblib_lets_no_call_write_to_a_copy_of_a_memory_map(program):

@@ -139,7 +139,7 @@ class Allotment(Struct):
     needs: str = ""
     """What the node has booked for each job; empty: it has granted credit."""
     forfeited: int | None = None
-    """The credit that is given up (invariant 5); None: the node is not filled by a long job."""
+    """The credit that is given up (invariant 5); None: the node keeps it."""
 
 
 class Running(Protocol):

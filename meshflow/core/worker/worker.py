@@ -178,7 +178,7 @@ class Worker:
                     self._return_job(held)  # at once: a slot of another node may be free
 
     def forfeited(self, sender: NodeId, count: int, share: int) -> None:
-        """An owner gives up credit, because it sends a long job. No jobs are taken in advance for now."""
+        """An owner gives up credit, because its next job is long. No jobs are taken in advance for now."""
         self._credit.arrived(sender, max(0, count), share)
         self._pace.raise_estimate(2 * max(BRIEF_S, self.settings.horizon_s * self.settings.slots))
 
@@ -424,7 +424,7 @@ class Worker:
         if slots != self._announced_slots:
             self._announced_slots = slots
             effects.append(Resize(slots))
-        room = slots + max(self._pace.jobs_in(self.settings.ahead_s * slots), self._least_ahead(now) if slots else 0)
+        room = slots + max(self._pace.jobs_in(self.settings.ahead_s * slots), self._least_ahead(slots, now))
         while self._held.waiting_count and self._held.started_count < room:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))
@@ -494,14 +494,14 @@ class Worker:
         most = self._pace.prefetch(slots)
         stuck_count = self._held.stuck_count(now - self.settings.stale_s / self._share) if most else 0
         most = self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most
-        return max(most, self._least_ahead(now) if slots else 0)
+        return max(most, self._least_ahead(slots, now))
 
-    def _least_ahead(self, now: float) -> int:
+    def _least_ahead(self, slots: int, now: float) -> int:
         """One job waits behind brief ones that keep ending, as long as no other node is idle. Several owners could not
         share it fairly."""
         if not self.has_hosts or self._credit.backlog_count != 1 or now >= self._ended_at + self.settings.stale_s:
             return 0
-        return min(self.settings.max_prefetch, int(self._pace.is_brief))
+        return min(slots, self.settings.max_prefetch, int(self._pace.is_brief))
 
     @property
     def _gathers_until(self) -> float:
