@@ -22,10 +22,10 @@ from meshflow.flows import (
 from tests.flows.conftest import Composer, mapped
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
-from tests.system.conftest import hosts, make_mesh, pair
+from tests.system.conftest import hosts, lab, make_mesh, pair
 from tests.system.real_mesh import RealMesh
 
-__all__ = ["hosts", "make_mesh", "pair"]
+__all__ = ["hosts", "lab", "make_mesh", "pair"]
 
 pytestmark = pytest.mark.system
 

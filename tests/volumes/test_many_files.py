@@ -372,7 +372,7 @@ def test_a_step_has_the_arguments_of_the_workflow_function_that_calls_it(submit:
     assert [row["text"] for row in run.result("say")] == ["one default outer", "row default outer"]
     assert run.result("say_2")[0]["text"] == "two default outer"
     assert texts(run, "own") == ["outer outer outer"]
-    assert "pass it on to the step: a=a" in submit(lambda: inner(task(lambda: 1)()), State.FAILED).reason
+    assert "pass it on to the step: a=a" in submit(lambda c="c": inner(task(lambda: 1)()), State.FAILED).reason
 
 
 def test_old_files_of_a_step_without_named_outputs_are_leftovers(submit: Submit, lab: Path) -> None:
