@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,18 @@ def test_hosts_share_no_name_boot_id_home_or_temporary_files(tmp_path: Path) -> 
         assert len(first.run("ip", "route").splitlines()) == 1, "there is no way out"
         first.wipe()
         assert first.run("sh", "-c", look).split()[2:] == ["/dev/shm/mine"]
+
+
+def test_hosts_run_a_program_that_is_linked_into_the_temporary_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as installed:
+        (program := Path(installed, "greet")).write_text("#!/bin/sh\necho hello\n")
+        program.chmod(0o700)
+        (tmp_path / "greet").symlink_to(program)
+        monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+        with Lab(tmp_path / "linked") as lab:
+            assert lab.add_host("only").run("greet") == "hello\n"
 
 
 def test_a_cable_counts_and_limits_each_direction(lab: Lab) -> None:

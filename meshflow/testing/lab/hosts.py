@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import cache
@@ -61,6 +61,14 @@ def unavailable_reason() -> str:
     except LabFailed as problem:
         return str(problem)
     return ""
+
+
+def _places_of_programs() -> Iterator[Path]:
+    """The folders of `PATH`, and the links in them, which may lead anywhere."""
+    for folder in os.get_exec_path():
+        with suppress(OSError), os.scandir(folder) as entries:
+            yield Path(folder)
+            yield from (Path(each) for each in entries if each.is_symlink())
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +205,7 @@ class Lab:
 
     def __init__(self, folder: Path, *, shared: Iterable[Path | str] = (), is_isolated: bool = True) -> None:
         """`folder` gets the folders of the hosts. Of the machine's `/tmp`, hosts see only the entries that contain this
-        folder, MeshFlow, Python, a folder of `PATH`, or one of `shared`. `is_isolated`: with namespaces.
+        folder, MeshFlow, Python, a program of `PATH`, or one of `shared`. `is_isolated`: with namespaces.
 
         Raises:
             LabFailed: there can be no namespaces here.
@@ -209,8 +217,8 @@ class Lab:
         (self.folder / "hosts").mkdir(parents=True)
         self._names = self.folder / "hosts.txt"
         self._names.write_text("127.0.0.1 localhost\n::1 localhost\n", "ascii")
-        needed = (self.folder, PACKAGE, sys.prefix, sys.base_prefix, *os.get_exec_path(), *shared)
-        paths = [path for each in needed if _TMP in (path := Path(each).resolve()).parents and path.exists()]
+        needed = (self.folder, PACKAGE, sys.prefix, sys.base_prefix, *_places_of_programs(), *shared)
+        paths = [path for each in needed if _TMP in (path := Path(os.path.realpath(each))).parents and path.exists()]
         self._shared = sorted({path.relative_to(_TMP).parts[0] for path in paths})
         setup = [
             "ip link set lo up",
