@@ -138,6 +138,8 @@ def test_batch_not_listed_by_its_node_is_lost_after_grace_period() -> None:
     calling.hear(ANN, Holding((), 0, 0), 1.9)
     assert call.loss_count == 0
     calling.hear(ANN, Holding((), 0, 0), 2.1)
+    assert call.loss_count == 0
+    calling.hear(ANN, Holding((), 0, 0, CALLS), 2.1)
     assert call.loss_count == 1
     calling.grant(ANN, 101, 1, now=2.2)
     assert calling.jobs(ANN)[0].calls == (b"7",)

@@ -457,12 +457,14 @@ def test_holding_list_sent_before_takeover_query_does_not_lose_attempts() -> Non
     assert driven.owner.on_holding(ANN, [], 0.1, is_answer=False) == []
     assert driven.owner.awaits(ANN)
     assert driven.owner.on_holding(ANN, [attempt(0)], 0.2, is_answer=True) == []
-    assert driven.owner.on_holding(ANN, [], 0.3, is_answer=False) != []
+    assert driven.owner.on_holding(ANN, [], 0.3, is_answer=True) != []
 
 
 def test_unlisted_attempt_is_lost_when_takeover_answer_times_out() -> None:
     driven = takeover(started(0))
-    assert driven.owner.on_holding(ANN, [], 60.0, is_answer=False) != []
+    assert driven.owner.on_holding(ANN, [], 60.0, is_answer=False) == []
+    assert driven.owner.active.ask(0.0, 60.0) == (ANN,)
+    assert driven.owner.on_holding(ANN, [], 60.1, is_answer=True) != []
 
 
 def test_takeover_stops_waiting_for_silent_nodes_after_timeout() -> None:

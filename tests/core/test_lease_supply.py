@@ -238,7 +238,7 @@ def test_calls_are_redispatched_when_lease_never_opens(end: str) -> None:
         case "gone":
             calling.meet(BOB)
         case "lost":
-            calling.hear(ANN, Holding((), 0, 0), now=10.0)
+            calling.hear(ANN, Holding((), 0, 0, job.attempt.run), now=10.0)
     calling.grant(BOB, 1, now=10.0)
     assert made_by_mesh(calling, BOB) == [b"7"]
 

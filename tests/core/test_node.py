@@ -7,7 +7,7 @@ import pytest
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import AskStatus, Draining, NodeStatus, StoreAnswers, StoreAsk, Watch, Watched
 from meshflow.protocol.effects import Ask, Kill, NotifyStopping, SendTo
-from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberUpdated, RunFinished
+from meshflow.protocol.events import JobRequeued, MemberDied, MemberJoined, MemberLeft, MemberUpdated, RunFinished
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
     Cancel,
@@ -364,3 +364,22 @@ def test_leaving_node_notifies_members_and_deregisters_from_store() -> None:
     assert not any(isinstance(request, RegisterNode) for ask in noding.asks for request in ask.requests)
     noding.settle(99.0)
     assert noding.node.deadline() < math.inf, "it still looks after its runs until the shell stops"
+
+
+def test_a_list_that_is_read_late_loses_no_attempt_until_its_node_confirms_it() -> None:
+    """The owner stood still after it had sent the job, and the list is older than that."""
+    noding = Noding(member(ANN, queues=("task",)), queues=("workflow", "dag"))
+    noding.submit()
+    noding.settle()
+    noding.handle(ANN, Demand(1, 0))
+    noding.settle()
+    (work,) = [message for message in noding.pop_sent(ANN) if isinstance(message, Work)]
+    sent = work.jobs[0].attempt
+    noding.handle(ANN, Holding((), 1, 0), 2.5)
+    assert Owned(sent.run, sent.epoch) in noding.pop_sent(ANN)
+    noding.handle(ANN, Holding((sent,), 1, 1, sent.run), 2.6)
+    assert not [event for event in noding.events if isinstance(event, JobRequeued)]
+    noding.handle(ANN, Holding((), 1, 1), 4.0)
+    noding.handle(ANN, Holding((), 1, 1, sent.run), 4.1)
+    noding.settle(4.1)
+    assert len([event for event in noding.events if isinstance(event, JobRequeued)]) == 1

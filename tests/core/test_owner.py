@@ -256,10 +256,10 @@ def test_held_attempts_get_hint_if_foreign_and_cancel_if_stale() -> None:
 def test_empty_holding_list_loses_only_attempts_of_its_sender() -> None:
     owning = driving(lost_s=2.0)
     owning.work()
-    owning.do(owning.runs.on_holding(BOB, [], 3.0), now=3.0)
+    owning.do(owning.runs.on_holding(BOB, [], 3.0, RUN), now=3.0)
     owning.flush(3.0)
     assert owning.log()[-1] == TaskStarted(0, 1, 1, ANN)
-    owning.do(owning.runs.on_holding(ANN, [], 3.0), now=3.0)
+    owning.do(owning.runs.on_holding(ANN, [], 3.0, RUN), now=3.0)
     owning.settle(3.0)
     assert [entry.state for entry in owning.log() if isinstance(entry, TaskEnded)] == [State.LOST]
 

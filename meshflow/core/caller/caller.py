@@ -287,9 +287,9 @@ class Caller:
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 return self._reports(sender, message, now)
-            case Holding(attempts=attempts, granted=granted, received=received):
+            case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._demand(sender, granted, received, now)
-                return self._on_holding(sender, attempts, now)
+                return self._on_holding(sender, attempts, now, is_answer=answers == self._run)
             case _:
                 pass
         return []
@@ -344,10 +344,10 @@ class Caller:
         else:
             self._fail(calls, report)
 
-    def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float) -> list[Effect]:
+    def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool) -> list[Effect]:
         mine = [attempt for attempt in listed if attempt.run == self._run]
         self._active.note_contact(sender, now)
-        for number in self._active.missing(sender, mine, _EPOCH, now):
+        for number in self._active.missing(sender, mine, _EPOCH, now, is_answer=is_answer):
             self._lose(self._take(number), "its node does not know of it")
         stale = tuple(attempt for attempt in mine if not self._active.is_current(attempt, sender))
         # This also shows that the client is alive. It may have nothing else to send for hours.
@@ -384,7 +384,7 @@ class Caller:
             effects += self._dispatch(now)
         if now >= self._ask_at():
             self._asked_at = now
-            silent = self._active.silent(now - self._settings.silent_s)
+            silent = self._active.ask(now - self._settings.silent_s, now)
             effects += [Send(node, Owned(self._run, _EPOCH)) for node in silent]
         return effects + self._report(now)
 

@@ -2,8 +2,10 @@
 
 Invariants:
 1. A report or list is about the current attempt only if number, epoch and node are all the same.
-2. An attempt is lost if its node has died. It is also lost if its node does not list it, and it was sent so long ago
-   that the job cannot still be on its way.
+2. An attempt is lost if its node has died. It is also lost if its node does not list it when it is asked, and it was
+   sent so long before the question that the job cannot still be on its way.
+3. A list that nobody has asked for may be older than the job, however late it is read: a link or this process may have
+   stood still. If it lacks an attempt, its node is asked.
 """
 
 import math
@@ -36,7 +38,10 @@ class ActiveAttempts:
         self._current: dict[int, _SentJob] = {}
         self._by_node: dict[NodeId, dict[int, None]] = {}
         self._contact_at: dict[NodeId, float] = {}
-        """The time of the last message from each node that has attempts."""
+        """The time of the last message from each node that has attempts; minus infinity: it must be asked."""
+        self._asked_at: dict[NodeId, float] = {}
+        """For each node that was asked, the time of the earliest question to which its next answer may belong."""
+        self._unanswered: dict[NodeId, None] = {}
 
     def __len__(self) -> int:
         return len(self._current)
@@ -140,22 +145,37 @@ class ActiveAttempts:
 
     def note_contact(self, node: NodeId, now: float) -> None:
         """The node has sent a message about this run."""
-        if node in self._contact_at:
+        if self._contact_at.get(node, -math.inf) > -math.inf:
             self._contact_at[node] = now
 
-    def missing(self, node: NodeId, listed: Sequence[Attempt], epoch: int, now: float) -> list[int]:
-        """The tasks whose attempts `node` should have but does not list (invariant 2). An attempt with an epoch before
-        `epoch` was sent before the take-over, so it is no longer on its way."""
+    def missing(
+        self, node: NodeId, listed: Sequence[Attempt], epoch: int, now: float, *, is_answer: bool = True
+    ) -> list[int]:
+        """Process a list of `node`. Returns the tasks whose attempts are lost (invariants 2 and 3). An attempt with an
+        epoch before `epoch` was sent before the take-over, so it is no longer on its way."""
         held = dict.fromkeys(listed)
-        return [
+        listed_at = self._asked_at.get(node, now) if is_answer else now
+        lacking = [
             task
             for task in self._by_node.get(node, ())
             if (item := self._current[task]).attempt(task) not in held
-            and (item.first.epoch < epoch or now - item.at > self._lost_s)
+            and (item.first.epoch < epoch or listed_at - item.at > self._lost_s)
         ]
+        if is_answer:
+            self._unanswered.pop(node, None)
+        if node in self._contact_at and (is_answer or lacking):
+            self._contact_at[node] = now if is_answer else -math.inf
+        return lacking if is_answer else []
+
+    def ask(self, since: float, now: float) -> tuple[NodeId, ...]:
+        """The nodes that are `silent`. The caller must ask them for their lists now."""
+        nodes = self.silent(since)
+        self._asked_at |= {node: now for node in nodes if node not in self._unanswered}
+        self._unanswered |= dict.fromkeys(nodes)
+        return nodes
 
     def silent(self, since: float) -> tuple[NodeId, ...]:
-        """Nodes with attempts that have sent nothing after `since`."""
+        """Nodes with attempts that have sent nothing after `since`, or a list that leaves a doubt."""
         return tuple(node for node, at in self._contact_at.items() if at <= since)
 
     @property

@@ -498,7 +498,7 @@ class DagOwner:
             self.log.add(then=[Send(sender, Cancel(stale))])
         effects: list[Effect] = []
         epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
-        for task in self.active.missing(sender, listed, epoch, now):
+        for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer):
             effects += self._lose(task, "its node does not know of it")
         return effects + self._stop_messages(sender)
 
@@ -603,7 +603,7 @@ class DagOwner:
             self._dispatcher.rerank(self.run, ranks)
         if now >= self._ask_at():
             self._asked_at = now
-            silent = self.active.silent(now - self._settings.silent_s)
+            silent = self.active.ask(now - self._settings.silent_s, now)
             effects += [Send(node, Owned(self.run, self.log.epoch)) for node in silent]
         return effects
 
