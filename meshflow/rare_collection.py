@@ -16,6 +16,9 @@ sent without any collection, and such an amount of garbage, some 100 MB, is rare
 _MIN_NEW_OBJECTS = 100
 """Fewer new objects are not worth a collection, so an idle process makes none."""
 
+_MANY_NEW_OBJECTS, _PATIENCE_S = 5_000, 60.0
+"""Fewer than these, as the messages of a quiet node leave them, are collected only once in this time."""
+
 _MAX_TIME_SHARE = 0.005
 
 
@@ -55,11 +58,13 @@ class Collector:
     This takes at most `_MAX_TIME_SHARE` of the time, however many objects there are."""
 
     def __init__(self) -> None:
-        self._due_at = 0.0
+        self._due_at = -_PATIENCE_S
 
     def collect_if_due(self) -> None:
         """Collect if it is time, and if there are new objects. Must be called regularly."""
-        if gc.get_count()[0] >= _MIN_NEW_OBJECTS and time.monotonic() >= self._due_at:
+        count = gc.get_count()[0]
+        due_at = self._due_at + (_PATIENCE_S if count < _MANY_NEW_OBJECTS else 0.0)
+        if count >= _MIN_NEW_OBJECTS and time.monotonic() >= due_at:
             began_s = time.thread_time()
             gc.collect()
             self._due_at = time.monotonic() + (time.thread_time() - began_s) / _MAX_TIME_SHARE

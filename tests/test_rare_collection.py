@@ -3,9 +3,11 @@
 import gc
 import weakref
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
+from meshflow import rare_collection
 from meshflow.rare_collection import Collector, RareCollection
 
 pytestmark = pytest.mark.slow
@@ -65,3 +67,20 @@ def test_a_collector_removes_garbage_far_below_the_thresholds() -> None:
     circles = [weakref.ref(Circle()) for _ in range(1000)]
     Collector().collect_if_due()
     assert not any(circle() for circle in circles)
+
+
+def test_a_collector_is_in_no_hurry_for_a_little_garbage(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Circle:
+        def __init__(self) -> None:
+            self.me = self
+
+    def is_collected(count: int, at: float) -> bool:
+        circles = [weakref.ref(Circle()) for _ in range(count)]
+        monkeypatch.setattr(rare_collection, "time", SimpleNamespace(monotonic=lambda: at, thread_time=float))
+        collector.collect_if_due()
+        return circles[0]() is None
+
+    gc.set_threshold(500_000)
+    collector = Collector()
+    rounds = [(500, 0.0), (500, 10.0), (10_000, 20.0), (500, 79.0), (500, 81.0)]
+    assert [is_collected(count, at) for count, at in rounds] == [True, False, True, False, True]

@@ -46,6 +46,7 @@ CORE_MODULES = (
     "difflib",
     "enum",
     "hashlib",
+    "functools",
     "graphlib",
     "heapq",
     "math",

@@ -76,6 +76,8 @@ from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import CreateRun
 from meshflow.protocol.structs import replace
 
+_MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
+
 
 class Machine(Protocol):
     """A machine with a deadline. It is flushed when this time has come."""
@@ -468,7 +470,8 @@ class Node:
     def _propagate(self, effects: Sequence[Effect], now: float) -> list[Effect]:
         """Inform the other machines about the events of membership."""
         result: list[Effect] = []
-        is_changed = False
+        if any(isinstance(effect, Emit) and isinstance(effect.event, _MemberEvent) for effect in effects):
+            self._refresh_members()
         for effect in effects:
             result.append(effect)
             if not isinstance(effect, Emit):
@@ -477,19 +480,13 @@ class Node:
             match effect.event:
                 case MemberJoined(member=member):
                     self._runs.node_joined(member.id, now)
-                    is_changed = True
-                case MemberUpdated() | MemberSuspected():
-                    is_changed = True
                 case MemberDied(member=member) | MemberLeft(member=member):
-                    self._refresh_members()
                     self._worker.owner_gone(member.id, now)
                     self._watchers.forget(member.id)
                     has_cut = member.is_guest and member.status is Status.LEFT
                     result += self._runs.node_gone(member.id, now, member if has_cut else None)
                 case _:
                     pass
-        if is_changed:
-            self._refresh_members()
         return result
 
     def _is_member(self, peer: NodeId) -> bool:

@@ -33,6 +33,9 @@ _OFFERED = 0.9
 
 _MIB = 1024 * 1024
 
+_PAUSE_S = 1.0
+"""For each node of a host beyond three, the pause between two looks at their files grows by this time."""
+
 _LOCK_S, _LOCK_POLL_S = 2.0, 0.002
 """A node that was suspended with the lock must not keep others from starting."""
 
@@ -74,7 +77,8 @@ class Share:
         self._limit_bytes = host_resources.memory_bytes()
         self._devices = [] if options.gpus == 0 else host_resources.devices()
         self._file: IO[str] | None = None
-        self._has_all = False
+        self._take_at = now
+        """When this node looks again for what has become free; never if it has all."""
         self._told_s = math.inf
         left_s = host_resources.end_time() - time.time()
         self.lifetime_s = 0
@@ -84,7 +88,7 @@ class Share:
             self.lifetime_s = max(1, round(left_s))
             left_s -= cut_lead_s(self.lifetime_s)
         self.capacity = Capacity(ends_at=now + left_s, max_cpus=MAX_AMOUNT if options.lowers_cpus else 0)
-        self._take(is_first=True)
+        self._take(now, is_first=True)
 
     @property
     def has_own_limit(self) -> bool:
@@ -95,8 +99,8 @@ class Share:
         """Take what has become free. Returns whether other nodes should be told of `capacity` again, also because its
         time runs out."""
         before, left_s = self.capacity, max(1.0, self.capacity.ends_at - now)
-        if not self._has_all:
-            self._take(is_first=False)
+        if now >= self._take_at:
+            self._take(now, is_first=False)
         if self.capacity == before and not left_s < 0.95 * self._told_s:
             return False
         self._told_s = left_s
@@ -110,13 +114,14 @@ class Share:
             self._file.close()
             self._file = None
 
-    def _take(self, *, is_first: bool) -> None:
+    def _take(self, now: float, *, is_first: bool) -> None:
         with _locked(self._folder, _LOCK_S if is_first else 0.0) as is_locked:
             if not (is_locked or is_first):
                 return
             others = self._others()
             wanted = self._portion(others, is_first=is_first)
-            self._has_all = wanted == self._portion([], is_first=False)
+            has_all = wanted == self._portion([], is_first=False)
+            self._take_at = math.inf if has_all else now + _PAUSE_S * max(0, len(others) - 2)
             if is_first or wanted != self.capacity:
                 self.capacity = wanted
                 with suppress(OSError):  # The disk is full. Later nodes then count too much, but this one works.

@@ -444,3 +444,26 @@ def test_leave_notifies_several_peers_and_then_sends_nothing() -> None:
 
 def test_own_messages_that_come_back_are_ignored() -> None:
     assert machine(ANN).handle(ME, Probe(1), 1.0) == []
+
+
+def test_in_a_large_mesh_only_neighbours_are_probed_and_only_their_loss_is_checked_through_others() -> None:
+    peers = [NodeId(f"n{number}") for number in range(99)]
+    me, probed = machine(*peers), set()
+    for _ in range(200):
+        at, target, probe = next_probe(me)
+        me.handle(target, ProbeAck(probe.seq), at)
+        probed.add(target)
+    assert 12 <= len(probed) <= 16
+    far, near = min(set(peers) - probed), min(probed)
+    assert [to for to, _ in sent(me.disconnected(far, at), Probe | ProbeRequest)] == [far]
+    helpers = {to for to, _ in sent(me.disconnected(near, at), ProbeRequest)}
+    assert len(helpers) == 3
+    assert helpers < probed
+
+
+@pytest.mark.parametrize(("count", "wait_s"), [(32, 0.4), (64, 0.8), (128, 1.2)])
+def test_the_larger_a_mesh_the_longer_a_probe_waits_for_its_answer(count: int, wait_s: float) -> None:
+    me = machine(*(NodeId(f"n{number}") for number in range(count - 1)))
+    at, _, _ = next_probe(me)
+    assert not sent(me.flush(at + wait_s - 0.01), ProbeRequest)
+    assert sent(me.flush(at + wait_s + 0.01), ProbeRequest)

@@ -25,7 +25,7 @@ from collections.abc import Iterable, Sequence
 
 from meshflow.core.membership.gossip import GossipQueue, transmit_limit
 from meshflow.core.membership.membership_settings import MembershipSettings
-from meshflow.core.membership.rotation import Rotation
+from meshflow.core.membership.neighbours import Neighbours
 from meshflow.core.membership.suspicion import CUT_OFF_QUORUM, MAX_CONFIRMATIONS, Suspicions
 from meshflow.core.membership.view import MAX_INCARNATION, View, completes, is_acceptable, is_living, is_newer
 from meshflow.core.worker.recent import Recent
@@ -64,7 +64,8 @@ class Beliefs:
         self.view = View(me, settings, known)
         self.suspicions = Suspicions(settings)
         self.queue = GossipQueue()
-        self.rotation = Rotation(rng, [member.id for member in self.view.living() if member.id != me.id])
+        self.neighbours = Neighbours(me.id, rng, [member.id for member in self.view.living() if member.id != me.id])
+        self.rotation = self.neighbours.rotation
         self.health = LocalHealth(settings.max_health_score if settings.has_lifeguard else 0)
         self.cut_off: dict[NodeId, float] = {}
         """Living members to which the connection of this node broke, and that have not answered a probe since; with the
@@ -286,7 +287,7 @@ class Beliefs:
             return [Emit(MemberUpdated(alive))]
         if is_known:
             self._back_at[alive.id] = now
-        self.rotation.add(alive.id)
+        self.neighbours.add(alive.id)
         return [Emit(MemberJoined(alive))]
 
     def _suspect(
@@ -319,7 +320,7 @@ class Beliefs:
         if not was_living:
             return []  # a member that died and left, or died twice, is reported once
         self.suspicions.drop(member)
-        self.rotation.remove(member)
+        self.neighbours.remove(member)
         self.cut_off.pop(member, None)
         self._contact_at.pop(member, None)
         self._back_at.pop(member, None)

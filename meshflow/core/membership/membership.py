@@ -1,6 +1,6 @@
 """Failure detection, spreading of news, and joining, as one state machine without a socket or a clock.
 
-Each node probes one peer per interval, in turns, and skips peers that have just sent something. If a peer answers
+Each node probes one neighbour per interval, in turns, and skips those that have just sent something. If one answers
 neither directly nor through other members, it becomes suspect, and dead if it does not refute in time. Records and
 verdicts are sent with probes and answers, and with gossip while there is news. Now and then two nodes compare digests
 of their views, and dead members are contacted, so that lost news and partitions are repaired.
@@ -21,7 +21,7 @@ Invariants beside those of `beliefs.py` and `probes.py`:
 1. A node that is alone, or whose seeds are not alive, continues to contact its seeds.
 2. Time in which this node did not run does not count against others: all times inside come from a clock that stops
    meanwhile.
-3. The number of messages per node and second does not grow with the mesh, except while views differ.
+3. The messages per second and the connections of a node do not grow with the mesh, except while views differ.
 
 Source: SWIM (DSN 2002), Lifeguard (arXiv 1707.00788). Sync by digests, hints and contacting the dead are ours.
 """
@@ -68,6 +68,9 @@ _REVIVE_FACTOR = 3.0
 _FRESH_ROUNDS = 2
 """Members that have sent a message within this number of probe intervals are not probed. More would save messages in
 small meshes, but silent members would be detected later."""
+
+_SMALL_MESH = 32
+"""Each doubling of the members beyond this number gives the target of a probe one more `probe_interval_s`."""
 
 _OPENING, _ANSWER, _CLOSING = 1, 2, 3
 """The steps of a sync."""
@@ -190,7 +193,8 @@ class Membership:
         self._beliefs.note_contact(sender, self._own_time(now))
 
     def disconnected(self, peer: NodeId, now: float) -> list[Effect]:
-        """The connection to `peer` broke. Probe it at once, directly and through others, with a short time limit."""
+        """The connection to `peer` broke. Probe it at once, with a short time limit; a neighbour also through
+        others."""
         now = self._own_time(now)
         if self._has_left or peer == self.me.id or not self._beliefs.is_living(peer):
             return []
@@ -199,7 +203,11 @@ class Membership:
             return []
         lasts_s = self._settings.hint_timeout_s * self._beliefs.health.multiplier
         probe = self._probes.open(peer, now, lasts_s, is_hint=True)
-        return [] if probe is None else [self._probe(probe), *self._probe_indirectly(probe, now)]
+        if probe is None:
+            return []
+        # Helpers would find their connections refused too, and ask others, until all members have asked.
+        helpers = self._helpers(peer) if peer in self._beliefs.neighbours else []
+        return [self._probe(probe), *self._probe_indirectly(probe, helpers, now)]
 
     def handle(self, sender: NodeId, message: MembershipMessage, now: float) -> list[Effect]:
         """Process a message from `sender`, which may not be a member. Like any other message, it is a sign of life."""
@@ -259,7 +267,10 @@ class Membership:
         self._has_peers = bool(self._beliefs.rotation)
         effects: list[Effect] = []
         for probe in self._probes.due(now):
-            effects += self._fail(probe, now) if probe.has_asked else self._probe_indirectly(probe, now)
+            if probe.has_asked:
+                effects += self._fail(probe, now)
+            else:
+                effects += self._probe_indirectly(probe, self._helpers(probe.target), now)
         effects += self._beliefs.expire_suspicions(now)
         if now >= self._probe_at:
             effects += self._open_round(now)
@@ -290,12 +301,13 @@ class Membership:
 
     def _open_round(self, now: float) -> list[Effect]:
         settings, multiplier = self._settings, self._beliefs.health.multiplier
-        lasts_s = settings.probe_interval_s * multiplier
-        self._probe_at = now + lasts_s
+        self._probe_at = now + settings.probe_interval_s * multiplier
         target = self._beliefs.rotation.next()
         if target is None or self._has_recent_contact(target, now):
             return []
-        probe = self._probes.open(target, now, lasts_s, asks_after_s=settings.probe_timeout_s * multiplier)
+        factor = multiplier * self._patience()
+        lasts_s, asks_after_s = settings.probe_interval_s * factor, settings.probe_timeout_s * factor
+        probe = self._probes.open(target, now, lasts_s, asks_after_s=asks_after_s)
         return [] if probe is None else [self._probe(probe)]
 
     def _has_recent_contact(self, target: NodeId, now: float) -> bool:
@@ -308,8 +320,7 @@ class Membership:
     def _probe(self, probe: PendingProbe) -> Effect:
         return Send(probe.target, Probe(probe.seq, self._beliefs.news_for(probe.target)))
 
-    def _probe_indirectly(self, probe: PendingProbe, now: float) -> list[Effect]:
-        helpers = self._helpers(probe.target)
+    def _probe_indirectly(self, probe: PendingProbe, helpers: list[NodeId], now: float) -> list[Effect]:
         left_s = self._probes.ask(probe, helpers, now)
         return [
             Send(helper, ProbeRequest(probe.seq, probe.target, left_s, self._beliefs.news_for(helper)))
@@ -333,7 +344,12 @@ class Membership:
         return [Send(asker, ProbeNack(request.seq))] if probe is None else [self._probe(probe)]
 
     def _longest_probe_s(self) -> float:
-        return self._settings.probe_interval_s * (1 + self._settings.max_health_score)
+        return self._settings.probe_interval_s * (1 + self._settings.max_health_score) * self._patience()
+
+    def _patience(self) -> float:
+        """The factor for the time limits of regular probes. In a large mesh, some node is always late, and all pay for
+        each false suspicion."""
+        return 1.0 + math.log2(max(1.0, self._beliefs.view.living_count / _SMALL_MESH))
 
     def _succeed(self, probe: PendingProbe) -> list[Effect]:
         self._beliefs.answered(probe.target, math.inf if probe.is_hint else probe.sent_at)

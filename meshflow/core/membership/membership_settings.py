@@ -22,7 +22,8 @@ class MembershipSettings(Struct):
     within 4 s in 99 of 100 cases; SWIM and Lifeguard take a second."""
     probe_timeout_s: float = 0.15
     """Seconds until a probe without an answer is repeated through others; well above a round trip, and low enough to
-    leave `probe_interval_s - probe_timeout_s` for the detour. Default: half of the interval, as memberlist has it."""
+    leave `probe_interval_s - probe_timeout_s` for the detour. Default: half of the interval, as memberlist has it.
+    With 64 members, both parts are twice as long, and with 128 three times."""
     indirect_count: int = 3
     """Peers that are asked to probe for us, 0 and up. Each costs four messages per missed probe and makes it less
     likely that loss looks like death. Default: memberlist."""
