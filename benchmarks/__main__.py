@@ -24,6 +24,7 @@ LONG_QUESTIONS = (
     "calls",
     "four_hosts",
     "huge_results",
+    "hundred_nodes",
     "lost_hosts",
     "membership",
     "membership_sizes",

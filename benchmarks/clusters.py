@@ -27,6 +27,9 @@ _PATIENCE_S = 600.0
 _PORT = 7500
 _RAY_STORE_BYTES = 4_000_000_000
 
+Workers = Sequence[tuple[Host, int]]
+"""The host and the slots of each."""
+
 
 @dataclass(frozen=True, slots=True)
 class Cost:
@@ -74,10 +77,10 @@ class Cluster:
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """`start` gets the lab and the slots of its hosts with workers. It returns the program and its arguments."""
+    """`start` gets the lab and its workers. It returns the program and its arguments."""
 
     name: str
-    start: Callable[[Lab, dict[Host, int], ExitStack], Sequence[str]]
+    start: Callable[[Lab, Workers, ExitStack], Sequence[str]]
     peer: Peer | None = None
     checkout: Path = ROOT
 
@@ -87,8 +90,11 @@ class System:
             set_up(self.peer)
 
     @contextmanager
-    def running(self, slots: Sequence[int], keep: Path | None = None) -> Iterator[Cluster]:
-        """In a new lab, after some work with small values. `keep` gets its folder.
+    def running(
+        self, slots: Sequence[int], keep: Path | None = None, *, each: int = 1, is_warm: bool = True
+    ) -> Iterator[Cluster]:
+        """In a new lab, whose folder `keep` gets. A host has `each` workers with its `slots`. `is_warm`: after some
+        work with small values.
 
         Raises:
             NotAvailable: there can be no lab here, or the system does not start.
@@ -99,7 +105,8 @@ class System:
                 opened.callback(shutil.rmtree, folder)
             try:
                 lab = opened.enter_context(Lab(Path(folder), shared=[self.checkout]))
-                workers = {lab.add_host(f"host{number}"): count for number, count in enumerate(slots, 1)}
+                hosts = {lab.add_host(f"host{number}"): count for number, count in enumerate(slots, 1)}
+                workers = [worker for worker in hosts.items() for _ in range(each)]
                 here = lab.add_host("program")
                 for host in lab.hosts.values():
                     host.python = str(python_of(self.peer)) if self.peer else sys.executable
@@ -109,7 +116,7 @@ class System:
                 raise NotAvailable(str(problem)) from problem
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
             cluster = Cluster(lab, _start(lab, here, opened, _FOLDER / file, *arguments, **pipes))
-            for form in ("calls", "workflow"):
+            for form in ("calls", "workflow") if is_warm else ():
                 cluster.do(form, "warm_up")
             yield cluster
 
@@ -121,9 +128,9 @@ def _start(lab: Lab, host: Host, opened: ExitStack, *arguments: str | Path, **pi
     return process
 
 
-def _start_meshflow(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Sequence[str]:
+def _start_meshflow(lab: Lab, workers: Workers, opened: ExitStack) -> Sequence[str]:
     mesh = opened.enter_context(LabMesh(lab))
-    for host, slots in workers.items():
+    for host, slots in workers:
         mesh.add_node(host, "--slots", str(slots))
     mesh.admit(lab.hosts["program"])
     mesh.start()
@@ -131,21 +138,23 @@ def _start_meshflow(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Se
     return ["on_meshflow.py"]
 
 
-def _start_dask(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Sequence[str]:
-    first = next(iter(workers))
+def _start_dask(lab: Lab, workers: Workers, opened: ExitStack) -> Sequence[str]:
+    first = lab.hosts["host1"]
     address = f"tcp://{first.ip}:{_PORT}"
     _start(lab, first, opened, "-m", "distributed.cli.dask_scheduler", f"--host={address}", "--no-dashboard")
-    for host, slots in workers.items():
+    for host, slots in workers:
         options = (f"--host={host.ip}", f"--nthreads={slots}", "--memory-limit=0", "--no-dashboard")
+        if len(workers) > len(lab.hosts):
+            options += ("--no-nanny",)  # Which would double the processes of a crowded machine.
         _start(lab, host, opened, "-m", "distributed.cli.dask_worker", address, *options)
     return ["on_dask.py", address, str(len(workers))]
 
 
-def _start_ray(lab: Lab, workers: dict[Host, int], opened: ExitStack) -> Sequence[str]:
+def _start_ray(lab: Lab, workers: Workers, opened: ExitStack) -> Sequence[str]:
     """A program of Ray needs a node on its host, which gets no slots."""
-    first, here = next(iter(workers)), lab.hosts["program"]
+    first, here = lab.hosts["host1"], lab.hosts["program"]
     address, token = f"{first.ip}:{_PORT}", os.urandom(32).hex()
-    for host, slots in (workers | {here: 0}).items():
+    for host, slots in (*workers, (here, 0)):
         host.environment |= {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token}
         role = ("--head", f"--port={_PORT}", "--include-dashboard=false") if host is first else ("--address", address)
         options = (f"--node-ip-address={host.ip}", f"--num-cpus={slots}", f"--object-store-memory={_RAY_STORE_BYTES}")

@@ -14,11 +14,11 @@ class System:
         self._client = client
 
     def calls(self, graph, *arguments):
-        futures = getattr(work, graph)(lambda *call: self._client.submit(*call, pure=False), *arguments)
+        futures = work.graph_of(graph)(lambda *call: self._client.submit(*call, pure=False), *arguments)
         return self._client.gather(futures)
 
     def workflow(self, graph, *arguments):
-        ends = getattr(work, graph)(lambda function, *given: delayed(function, pure=False)(*given), *arguments)
+        ends = work.graph_of(graph)(lambda function, *given: delayed(function, pure=False)(*given), *arguments)
         return self._client.gather(self._client.compute(ends, optimize_graph=False))
 
     def compute(self, collection):
@@ -26,6 +26,6 @@ class System:
 
 
 if __name__ == "__main__":
-    with distributed.Client(sys.argv[1], timeout=120) as client:
+    with distributed.Client(sys.argv[1], timeout=300) as client:
         client.wait_for_workers(int(sys.argv[2]))
         work.serve(System(client))

@@ -15,7 +15,7 @@ def collect(results):
 
 def _flow(graph, arguments):
     as_task = cache(task)
-    results = getattr(work, graph)(lambda function, *given: as_task(function)(*given), *arguments)
+    results = work.graph_of(graph)(lambda function, *given: as_task(function)(*given), *arguments)
     return collect(results) if len(results) > 1 else results[0]
 
 
@@ -26,7 +26,7 @@ class System:
         self._client = client
 
     def calls(self, graph, *arguments):
-        return self._client.gather(getattr(work, graph)(self._client.submit, *arguments))
+        return self._client.gather(work.graph_of(graph)(self._client.submit, *arguments))
 
     def workflow(self, graph, *arguments):
         found = self._client.submit(workflow(lambda: _flow(graph, arguments), name=graph)).result()

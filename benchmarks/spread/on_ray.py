@@ -13,7 +13,7 @@ class System:
         self.version, self._get, self._remote = ray.__version__, ray.get, cache(ray.remote)
 
     def calls(self, graph, *arguments):
-        return self._get(getattr(work, graph)(lambda each, *given: self._remote(each).remote(*given), *arguments))
+        return self._get(work.graph_of(graph)(lambda each, *given: self._remote(each).remote(*given), *arguments))
 
     workflow = calls
 
