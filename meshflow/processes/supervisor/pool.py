@@ -328,6 +328,9 @@ class Pool:
         if is_calling and self._servers.must_import(self._expected):
             self._ready_timer = self._loop.call_later(_CHECK_S / 4, self._make_ready)
             return
+        self._fork_missing()
+
+    def _fork_missing(self) -> None:
         with suppress(OSError):  # No descriptors are left. If this lasts, `acquire` will report it.
             server = self._servers.server_for(NO_PROFILE if self._is_memory_short else self._expected)
             self._ready += (self._spawn(server) for _ in range(self._warm_count - len(self._ready_of(server))))
@@ -336,7 +339,7 @@ class Pool:
                     self._retire(process, _RETIRE_S)
 
     def _check_servers(self) -> None:
-        """Give up what is only kept for later runs, if it is old or memory is short."""
+        """Give up what is only kept for later runs, if it is old or memory is short, and make what they lack."""
         self._check_timer = None
         if not any(self._servers) and not any(each.run.startswith(WARM) for each in self._processes.values()):
             self._is_memory_short = False
@@ -344,6 +347,8 @@ class Pool:
         self._is_memory_short = out_of_memory.is_short()
         if self._is_memory_short:
             self._invalidate_warm()
+        elif self._used_count > len(self._idle) and not self._servers.must_import(self._expected):
+            self._fork_missing()  # A long run does not notice this, but its end would.
         self._shrink_servers(0.0 if self._is_memory_short else self._settings.keep_s)
         self._check_timer = self._loop.call_later(min(_CHECK_S, self._settings.keep_s), self._check_servers)
 

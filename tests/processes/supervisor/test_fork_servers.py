@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -115,3 +116,17 @@ def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_ben
         assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
     attempts = [bench.start(meeting(mode), profile=profile, run=OTHER_RUN) for mode in (os.O_RDONLY, os.O_WRONLY)]
     assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2
+
+
+def test_the_process_for_the_next_run_is_forked_while_a_long_task_has_the_only_slot(make_bench):
+    def wait(*_):
+        print(os.getppid(), flush=True)
+        signal.pause()
+
+    def children():
+        return Path(f"/proc/{server}/task/{server}/children").read_text().split()
+
+    bench = make_bench()
+    bench.supervisor.warm(1)
+    (server,) = bench.until_printed(bench.start(wait, profile=with_module("yaml")))
+    bench.until_seen(lambda: len(children()) == 2)
