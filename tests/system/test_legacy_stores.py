@@ -2,6 +2,7 @@
 
 import gzip
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -27,16 +28,21 @@ def mesh_with(make_mesh: MakeMesh, store: str) -> RealMesh:
     mesh = make_mesh()
     place = mesh.folder / "state" / "default" / "store.sqlite"
     place.parent.mkdir(mode=0o700)
-    place.write_bytes(gzip.decompress(Path(__file__).with_name(f"store-{store}.sqlite.gz").read_bytes()))
+    (sample,) = Path(__file__).parent.glob(f"store-{store}.*.gz")
+    if sample.name.endswith(".tar.gz"):
+        with tarfile.open(sample) as archive:
+            archive.extractall(place.parent, filter="data")
+    else:
+        place.write_bytes(gzip.decompress(sample.read_bytes()))
     mesh.start("a")
     mesh.await_ready()
     return mesh
 
 
-def check_retry(again: RunHandle) -> None:
+def check_retry(again: RunHandle, result: tuple[int, ...] = (-1, 1, 3)) -> None:
     """The stores contain byte code of Python 3.11."""
     if sys.version_info[:2] == (3, 11):
-        assert (finish(again), again.result()) == (State.COMPLETED, [-1, 1, 3])
+        assert (finish(again), again.result()) == (State.COMPLETED, list(result))
     else:
         assert finish(again) is State.FAILED
         assert "it was submitted from Python 3.11" in again.reason
@@ -88,3 +94,16 @@ def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: 
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
+
+
+def test_store_of_format_7_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """Both runs repeat an argument of 3 MB three times. One returns this; the other lacked the file `lamp` to give both
+    lengths."""
+    mesh = mesh_with(make_mesh, "8e60916")
+    client = mesh.client()
+    failed, completed = (client.run(record.run) for record in client.runs())
+    assert completed.result() == bytes(range(250)) * 36_000
+    assert printed(completed) == ["repeating"]
+
+    mesh.write("lamp", "on")
+    check_retry(failed.retry(same_code=True), (1, 3))
