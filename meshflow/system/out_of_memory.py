@@ -39,7 +39,7 @@ def is_short(root: str = "/") -> bool:
         return True
     for folder in groups(root):
         limit = read(folder, "memory.max") or read(folder, "memory.limit_in_bytes")
-        if limit.isdigit():
+        if limit.isdigit() and int(limit) < host_bytes():
             used = read_numbers(folder, "memory.stat")
             used_bytes = sum(used.get(name, 0) for name in ("anon", "total_rss"))
             if used_bytes + used.get("total_shmem", used.get("shmem", 0)) > (1 - _SHORT) * int(limit):

@@ -32,8 +32,8 @@ class Neighbours:
 
     def __init__(self, me: NodeId, rng: random.Random, peers: Iterable[NodeId] = ()) -> None:
         self._places = _places_of(me)
-        self._peers = dict.fromkeys(peers)
-        self._chosen = self._nearest(list(self._peers))
+        self._peers = list(peers)
+        self._chosen = self._nearest(self._peers)
         self.rotation = Rotation(rng, self._chosen)
         """Always has the current neighbours."""
 
@@ -42,14 +42,14 @@ class Neighbours:
 
     def add(self, peer: NodeId) -> None:
         """Add a peer that is not known here."""
-        self._peers[peer] = None
+        self._peers.append(peer)
         self._choose([*self._chosen, peer])
 
     def remove(self, peer: NodeId) -> None:
         """Remove a known peer."""
-        del self._peers[peer]
+        self._peers.remove(peer)
         if peer in self._chosen or len(self._peers) <= MOST:
-            self._choose(list(self._peers))
+            self._choose(self._peers)
 
     def _choose(self, candidates: list[NodeId]) -> None:
         before, self._chosen = self._chosen, self._nearest(candidates)

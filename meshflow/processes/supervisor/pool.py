@@ -341,14 +341,14 @@ class Pool:
     def _check_servers(self) -> None:
         """Give up what is only kept for later runs, if it is old or memory is short, and make what they lack."""
         self._check_timer = None
+        if self._used_count > len(self._idle) and not self._servers.must_import(self._expected):
+            self._fork_missing()  # A long task does not notice this, but its successor would.
         if not any(self._servers) and not any(each.run.startswith(WARM) for each in self._processes.values()):
             self._is_memory_short = False
             return
         self._is_memory_short = out_of_memory.is_short()
         if self._is_memory_short:
             self._invalidate_warm()
-        elif self._used_count > len(self._idle) and not self._servers.must_import(self._expected):
-            self._fork_missing()  # A long run does not notice this, but its end would.
         self._shrink_servers(0.0 if self._is_memory_short else self._settings.keep_s)
         self._check_timer = self._loop.call_later(min(_CHECK_S, self._settings.keep_s), self._check_servers)
 

@@ -118,7 +118,8 @@ def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_ben
     assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2
 
 
-def test_the_process_for_the_next_run_is_forked_while_a_long_task_has_the_only_slot(make_bench):
+@pytest.mark.parametrize("profile", [Profile(), with_module("yaml")], ids=["plain", "with a package"])
+def test_the_process_for_the_next_run_is_forked_while_a_long_task_has_the_only_slot(make_bench, profile):
     def wait(*_):
         print(os.getppid(), flush=True)
         signal.pause()
@@ -128,5 +129,5 @@ def test_the_process_for_the_next_run_is_forked_while_a_long_task_has_the_only_s
 
     bench = make_bench()
     bench.supervisor.warm(1)
-    (server,) = bench.until_printed(bench.start(wait, profile=with_module("yaml")))
+    (server,) = bench.until_printed(bench.start(wait, profile=profile))
     bench.until_seen(lambda: len(children()) == 2)
