@@ -1,9 +1,11 @@
 """Large results as files beside the embedded store, on real meshes."""
 
 import shutil
+import sqlite3
 import subprocess
 import zlib
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -54,14 +56,19 @@ def test_a_file_serves_a_retry_outlives_the_first_run_and_comes_back_from_a_back
 
 @STRESS
 @pytest.mark.parametrize("options", ["", "timeout=600"], ids=["draft", "copy"])
-def test_a_node_that_is_killed_while_it_writes_leaves_no_file_and_loses_no_result(mesh: RealMesh, options: str) -> None:
+def test_a_node_that_is_killed_while_it_writes_leaves_no_stray_file_and_loses_no_result(
+    mesh: RealMesh, options: str
+) -> None:
     state, size = mesh.folder / "state", 15 * SIZE
     run = started(mesh).submit(flow(mesh, size, options, result="make()")).id
     eventually(lambda: files(state), "the file has its name")
     mesh.kill("a")
     with started(mesh).connect() as client:
         assert zlib.crc32(client.run(run).result()) == checksum(size)
-    assert len(files(state)) == 1
+    # If the kill came after the commit, the lost attempt has a row too, which goes with the run.
+    with closing(sqlite3.connect(f"file:{state}/default/store.sqlite?mode=ro", uri=True)) as store:
+        names = {name for (name,) in store.execute("SELECT CAST(data AS TEXT) FROM blobs WHERE key LIKE 'result/%'")}
+    assert {each.name for each in files(state)} == names
 
 
 @STRESS
