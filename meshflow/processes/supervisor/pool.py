@@ -341,7 +341,8 @@ class Pool:
     def _check_servers(self) -> None:
         """Give up what is only kept for later runs, if it is old or memory is short, and make what they lack."""
         self._check_timer = None
-        if self._used_count > len(self._idle) and not self._servers.must_import(self._expected):
+        is_busy = self._used_count > len(self._idle)
+        if is_busy and not self._is_memory_short and not self._servers.must_import(self._expected):
             self._fork_missing()  # A long task does not notice this, but its successor would.
         if not any(self._servers) and not any(each.run.startswith(WARM) for each in self._processes.values()):
             self._is_memory_short = False
