@@ -125,7 +125,7 @@ def test_swim_3_1_every_ping_is_answered() -> None:
 
 @pytest.mark.slow
 @STRESS
-def test_swim_3_1_the_time_to_first_detection_does_not_depend_on_the_size() -> None:
+def test_swim_3_1_the_time_to_the_first_ping_does_not_depend_on_the_size() -> None:
     """The expected number of periods in which a failed member is not pinged by anyone is the same in any group: whole
     periods up to the one that detects it are e/(e-1), 1.58, in the mean. Members that are not in step ping it after 1
     period in the mean, and our ping takes one more to fail, or two among 64 members. Means over 30 deaths have a

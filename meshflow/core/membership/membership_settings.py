@@ -61,7 +61,7 @@ class MembershipSettings(Struct):
     max_updates: int = 32
     """Most updates in one message, 1 and up; about 6 KB. Raising it speeds up storms of news. Default: ours."""
     sync_interval_s: float = 10.0
-    """Seconds between two comparisons of views with a random member, a fifth of it after one that found a difference.
+    """Seconds between two comparisons of views with a neighbour, a fifth of it after one that found a difference.
     One that finds none costs 1 KB, whatever the size of the mesh. Default: ours."""
     max_sync_members: int = 1000
     """Most members in one sync message, about 170 bytes each; a large answer is several messages. 1 and up."""

@@ -16,7 +16,7 @@ from meshflow.ids import NodeId
 
 
 class Rotation:
-    """The living peers of one node."""
+    """The peers that one node talks to."""
 
     def __init__(self, rng: random.Random, peers: Iterable[NodeId] = ()) -> None:
         self._rng = rng
