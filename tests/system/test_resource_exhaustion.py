@@ -153,7 +153,8 @@ def test_clock_set_back_one_hour_affects_only_displayed_times(make_mesh: MakeMes
     mesh.await_nodes(2)
     run = mesh.submit(counted(mesh), keep_data=True)
     eventually(lambda: len(run.store.get("done", [])) > 3, "tasks run")
-    shift.write_text("-3600")
+    (tmp_path / "next").write_text("-3600")
+    (tmp_path / "next").replace(shift)  # The nodes read it all the time, and must never find it empty.
     mesh.write("gate", "")
     later = mesh.submit(counted(mesh), keep_data=True)
     for each in (run, later):
