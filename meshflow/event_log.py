@@ -15,6 +15,7 @@ from meshflow.protocol.events import (
     MemberLeft,
     MemberSuspected,
     MemberUpdated,
+    OutdatedRefused,
     Refuted,
     ResultDiscarded,
     RunClaimed,
@@ -24,7 +25,7 @@ from meshflow.protocol.events import (
     StoreProblem,
     StrangerRefused,
 )
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Member, upgrade_steps
 
 _LOG = logging.getLogger("meshflow.node")
 
@@ -54,6 +55,9 @@ _LEVELS: dict[type, tuple[int, str]] = {
 
 def log_event(event: Event, build: int = 0) -> None:
     """Write an event of the core to the log of a node with this build (0: unknown)."""
+    if isinstance(event, OutdatedRefused):
+        _LOG.error("a node was refused, and told to leave: %s", upgrade_steps([event.member]))
+        return
     level, text = _LEVELS[type(event)]
     if _LOG.isEnabledFor(level):
         _LOG.log(level, "%s %s", text, hide_passwords(" ".join(_details(event))))

@@ -30,6 +30,7 @@ REMEDIES = {
     "docker": "start a Docker engine",
     "faketime": "apt install faketime",
     "fish": "apt install fish",
+    "history": "git fetch --unshallow, in a clone of the repository",
     "large libraries": "make libraries",
     "mongod": "install mongodb from conda-forge, or set MESHFLOW_TEST_MONGODB_URI",
     "namespaces": "run as root, after apt install iproute2 nftables",

@@ -206,7 +206,6 @@ def _template(
 
 def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str, str]:
     """The host with a node that can submit, and its key file. On another login node, that is the mesh's old host."""
-    from meshflow.core.pools import SINCE_BUILD
     from meshflow.machines.local_node import ensure_local_node
     from meshflow.machines.node_process import kills_at_logout
     from meshflow.network.folder import find_key, runtime_folder, state_path
@@ -224,9 +223,9 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
                     key = find_key(runtime, state_path(own.name, os.environ), own.key_file)
                     return report.member.host, os.path.realpath(key.path)
     local = ensure_local_node(config, ["--queues", "workflow,dag", *local_words])
-    if local.member.build < SINCE_BUILD or not local.member.may_own:
+    if not local.member.may_own:
         raise UsageError(
-            f"node {local.member.name} of this host cannot submit jobs, because it is older or about to end; "
+            f"node {local.member.name} of this host cannot submit jobs, because it is about to end; "
             f"stop it, and repeat this: meshflow stop {local.member.name}"
         )
     if local.is_new:
@@ -268,14 +267,14 @@ def stop_pools(config: "Config", names: Sequence[str], *, at_once: bool) -> dict
     Returns what has become of each. With `at_once`, their jobs are cancelled instead."""
     from meshflow.network.folder import pool_addresses, runtime_folder, state_path
     from meshflow.session.connection.connect import local_store, open_mesh
-    from meshflow.session.connection.mesh import NoMesh
+    from meshflow.session.connection.mesh import NoMesh, OutdatedNodes
     from meshflow.session.runs.explanation import store_error_of
 
     own = config.settings.mesh
     has_folders = bool(pool_addresses(state_path(own.name, os.environ)))
     if not (has_folders or own.join or runtime_folder(own.name, os.environ).peers()):
         return {}
-    with suppress(NoMesh), closing(open_mesh(config.settings)) as mesh:
+    with suppress(NoMesh, OutdatedNodes), closing(open_mesh(config.settings)) as mesh:
         reports = mesh.nodes()
         if not (error := store_error_of(reports)):
             return _stop_each(mesh, mesh, own.name, names, at_once=at_once)

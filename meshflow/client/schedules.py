@@ -44,7 +44,6 @@ from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests, save_code
 from meshflow.session.runs.gc import sweep
-from meshflow.session.runs.upgrade_check import check_nodes
 from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:
@@ -208,7 +207,6 @@ class Schedules:
         record, requests = creation_requests(submission, id, time.time(), keep_going=keep_going)
         record = as_schedule(replace(record, arguments=_fixed_arguments(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
-        check_nodes(record, submission, self._client.mesh)
         save_code(self._client, submission)
         try:
             for request in (*first, *requests):

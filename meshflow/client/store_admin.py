@@ -33,9 +33,6 @@ _FOLLOW_S = 60.0
 """The time for the nodes to use a store that has moved."""
 _POLL_S = 0.2
 
-_FOLLOWING_BUILD = 7
-"""The first build whose nodes follow a store."""
-
 
 class StoreAdmin:
     """The store at `url`; empty: the one in the settings, or else that of the mesh.
@@ -91,8 +88,6 @@ class StoreAdmin:
         self._check_movable()
         if not self._settings.store.copy:
             raise UsageError("store.copy is false on this host, which would have the first replica; leave it out")
-        if outdated := [each.name for each in self._members if each.has_store and each.build < _FOLLOWING_BUILD]:
-            raise UsageError(f"node {outdated[0]} has a version that cannot follow the store; upgrade it first")
         return replicate(self._state, self._keys(), on_step)
 
     def embed(self, on_step: Callable[[str], None]) -> int:

@@ -39,7 +39,14 @@ from meshflow.protocol.client_messages import (
     Watched,
 )
 from meshflow.protocol.effects import Effect, Emit, Send
-from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
+from meshflow.protocol.events import (
+    MemberDied,
+    MemberJoined,
+    MemberLeft,
+    MemberSuspected,
+    MemberUpdated,
+    OutdatedRefused,
+)
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
@@ -78,6 +85,9 @@ from meshflow.protocol.structs import replace
 
 _MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
 
+_REFUSED_S = 600.0
+"""For this time the status names a refused node, unless its host has started a new one."""
+
 
 class Machine(Protocol):
     """A machine with a deadline. It is flushed when this time has come."""
@@ -115,6 +125,8 @@ class Node:
         self.replicas: tuple[Replica, ...] = ()
         self.replica_problem = ""
         """As in `NodeStatus`, according to the shell."""
+        self._refused: dict[str, tuple[Member, float]] = {}
+        """By host, the last outdated node, and when it came."""
         self._asks = PendingAsks()
         self._version = version
         self._started_at = now
@@ -214,6 +226,7 @@ class Node:
             self._worker.booked,
             self.replicas,
             self.replica_problem,
+            refused=tuple(member for member, at in self._refused.values() if now < at + _REFUSED_S),
         )
 
     # --- input ---
@@ -478,7 +491,10 @@ class Node:
                 continue
             self._jobs_at = now
             match effect.event:
+                case OutdatedRefused(member=member):
+                    self._refused[member.host] = member, now
                 case MemberJoined(member=member):
+                    self._refused.pop("" if member.is_keeper else member.host, None)
                     self._runs.node_joined(member.id, now)
                 case MemberDied(member=member) | MemberLeft(member=member):
                     self._worker.owner_gone(member.id, now)

@@ -29,9 +29,6 @@ from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import CPUS, DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, lacking, to_text
 from meshflow.protocol.structs import replace
 
-SINCE_BUILD = 8
-"""Nodes with a lower `version.BUILD` know no pools."""
-
 MAX_FAILURES = 3
 
 _MAX_PAUSE_S = 900.0
@@ -63,7 +60,7 @@ class Listed(NamedTuple):
 def submitter_of(pool: Pool, alive: Sequence[Member]) -> NodeId | None:
     """The node that submits the jobs of a pool; None: its host has no such node."""
     near = [each for each in alive if (each.host, each.mesh) == (pool.host, pool.mesh) and not each.is_keeper]
-    able = [each.id for each in near if each.may_own and each.build >= SINCE_BUILD]
+    able = [each.id for each in near if each.may_own]
     return owner_of(RunId(pool.prefix), able) if able else None
 
 
@@ -108,11 +105,10 @@ def _activity(pool: Pool) -> str:
 
 
 def demand_of(statuses: Sequence[NodeStatus]) -> Demand:
-    """What waits for a slot. An owner of version 0.1.0 says only how many tasks wait, and knows no needs."""
+    """What waits for a slot."""
     demand = Counter[tuple[str, str]]()
     for status in statuses:
-        lines = status.demand or [(queue, "", count) for queue, count in status.waiting.items()]
-        for queue, needs, count in () if status.is_behind else lines:
+        for queue, needs, count in () if status.is_behind else status.demand:
             demand[queue, needs] += count
     for calls in dict.fromkeys(calls for status in statuses for calls in status.calls):
         demand[calls.queue, calls.needs] += 0 if calls.is_local else calls.waiting_count

@@ -162,8 +162,6 @@ class Node(NamedTuple):
     """The runs whose tasks it does not send to any slot now, because too many log entries wait for the store."""
     resources: str = ""
     bookings: tuple[Booking, ...] = ()
-    is_old: bool = False
-    """Whether it has version 0.1.0."""
     is_guest: bool = False
     pools: tuple[PoolOffer, ...] = ()
     """Those whose jobs it submits."""
@@ -212,9 +210,6 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
         busy = format_names([f"{task} on {node.name}" for node in able for task in node.running])
         text = f"waits for a slot: all {slots} for queue {queue!r} are busy" + (f" with {busy}" if busy else "")
         return Reason("slots_busy", subject, text, since)
-    if all(node.is_old for node in able):
-        text = f"is about to start, unless it needs more than MeshFlow 0.1.0, which all nodes for queue {queue!r} have"
-        return Reason("starting", subject, text, since, fix=fix)
     return Reason("starting", subject, "is about to start", since)
 
 

@@ -45,9 +45,8 @@ def shortfall(
     of_pools = tuple(f"{pool.name}-" for pool in pools if queue in pool.queues)
     missing = [each for each in missing if not each[1].startswith(of_pools)]  # Their pool stands for them.
     if not missing:
-        why = "its nodes have MeshFlow 0.1.0, which knows no needs" if nodes else "no node serves it"
         wanted = ", ".join(amount_text(*each) for each in amounts.items())
-        return Shortfall(f"needs {wanted} on queue {queue!r}, but {why}", fix)
+        return Shortfall(f"needs {wanted} on queue {queue!r}, but no node serves it", fix)
     names, nearest, has = min(missing, key=lambda each: sum(1 - each[2].get(at, 0) / amounts[at] for at in each[0]))
     wanted, got = (" and ".join(amount_text(name, each.get(name, 0)) for name in names) for each in (amounts, has))
     text = f"needs {wanted}, but the nearest node, {nearest}, has {got}"

@@ -89,7 +89,7 @@ def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "
     """A node of this host that other hosts can reach. If there is none, one is started, and stays when this process
     ends. `words` are its options; empty: those of the one that has died. `toward` is the numeric address of a host that
     will join. The node listens on all interfaces, and the one that leads there has its main address, which is all that
-    replicas and nodes of version 0.1.0 use.
+    replicas use.
 
     Raises:
         UsageError: the nodes of this host listen only on loopback, and nobody has asked for this.

@@ -121,7 +121,7 @@ class Connections:
 
     def set_further(self, target: Target, further: tuple[str, ...]) -> None:
         """Try these addresses of a peer too. A connection that works is kept, unless its address is gone. Without any,
-        the earlier ones stay, because nodes of version 0.1.0 pass on records without them."""
+        the earlier ones stay."""
         assert target.peer is not None
         before = self._further.get(target.peer, ())
         if not further or further == before:

@@ -27,13 +27,15 @@ from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.upkeep.retention import RetentionSettings
 from meshflow.core.worker.worker_settings import WorkerSettings
-from meshflow.errors import MeshflowError, UsageError
+from meshflow.errors import MeshflowError, PeerError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.network.address import addresses_to_try, parse_address, resolve
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.limits import TransportSettings
+from meshflow.network.problems import Unreachable
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
 from meshflow.node.keeper_options import KeeperOptions
@@ -48,7 +50,8 @@ from meshflow.node.store_locator import StoreLocator, StoreOptions
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
-from meshflow.protocol.member import Destination, Endpoints, Member
+from meshflow.protocol.client_messages import AskStatus, NodeStatus
+from meshflow.protocol.member import Destination, Endpoints, Member, upgrade_steps
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
@@ -70,6 +73,9 @@ other nodes."""
 
 _NOTIFY_GRACE_S = 5.0
 """The time for the last traces of a node that stops, and then for its last notices."""
+
+_ASKED_SEEDS, _SEED_S = 8, 2.0
+"""So many seeds are asked for their versions, for at most this time."""
 
 _REGISTER_S = 60.0
 """The pause between two checks whether this node's entry in the runtime folder still exists."""
@@ -222,6 +228,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
+    _refuse_outdated(seeds, options.mesh, ring, limits)
     toward = [str(parse_address(options.toward, 0)), *seeds] if options.toward else seeds
     toward = toward and [*map(str, addresses_to_try(toward))]
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=toward, others=others)
@@ -271,6 +278,24 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         shelf.close()
         spool.close()
         monitoring.close(_NOTIFY_GRACE_S)
+
+
+def _refuse_outdated(seeds: Sequence[str], mesh: str, ring: KeyRing, limits: TransportSettings) -> None:
+    """Ask the first seed that answers for its members. Outdated nodes that come later are told to leave instead.
+
+    Raises:
+        UsageError: some are too old to work with this one.
+    """
+    if not seeds:
+        return
+    (key, *others), first = ring.keys, Endpoints(None, (*dict.fromkeys(seeds),)[:_ASKED_SEEDS])
+    link = ClientConnection(new_node_id(random.SystemRandom()), key, first, limits, others=others)
+    with closing(link), suppress(Unreachable, PeerError):
+        link.send(AskStatus(0))
+        status = link.receive(_SEED_S)
+        members = status.members if isinstance(status, NodeStatus) else ()
+        if steps := upgrade_steps(each for each in members if not each.is_foreign_to(mesh)):
+            raise UsageError(steps)
 
 
 def _redis_service(

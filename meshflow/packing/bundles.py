@@ -53,8 +53,7 @@ FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder in which tasks start, if it is not that of their node."""
 
 _SETTINGS: Any = b"mf:sets."
-"""The key of the settings of libraries in a bundle. Owners look for it, because nodes of 0.1.0 would ignore them
-(`core/run/old_nodes.py`). In stores of formats 2 to 5, it may be 0."""
+"""The key of the settings of libraries in a bundle. In stores of formats 2 to 5, it may be 0."""
 
 _FINGERPRINTS: Any = 1
 """The key in a bundle for the fingerprints of its tasks with `cache`."""

@@ -112,6 +112,8 @@ class NodeStatus(Struct, tag=24):
     """Why its host can keep no replica."""
     demand: tuple[tuple[str, str, int], ...] = ()
     """The jobs of `waiting` as queue, needs and number; empty unless this was asked for."""
+    refused: tuple[Member, ...] = ()
+    """The outdated nodes that have lately tried to join."""
 
 
 class Drain(Struct, tag=25):

@@ -22,6 +22,12 @@ class StrangerRefused(Struct):
     """The name of its mesh."""
 
 
+class OutdatedRefused(Struct):
+    """A node is too old (`Member.is_outdated`). It does not become a member, and is told to leave."""
+
+    member: Member
+
+
 class MemberUpdated(Struct):
     """A living member has changed its record."""
 
@@ -113,6 +119,7 @@ class StoreCleaned(Struct):
     size_bytes: int
 
 
-MembershipEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft | Refuted | StrangerRefused
+MembershipEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft | Refuted
+Refusal = StrangerRefused | OutdatedRefused
 RunEvent = RunClaimed | RunLost | RunFinished | JobRequeued | ResultDiscarded
-Event = MembershipEvent | RunEvent | StoreProblem | StoreCleaned
+Event = MembershipEvent | Refusal | RunEvent | StoreProblem | StoreCleaned

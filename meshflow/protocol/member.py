@@ -1,11 +1,13 @@
 """The record of a member as other nodes see it. It is immutable, shared by reference, and replaced as a whole."""
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct
+from meshflow.version import OLDEST_BUILD
 
 MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
@@ -105,6 +107,11 @@ class Member(Struct, tag=46):
         return self.lifetime_s > 0
 
     @property
+    def is_outdated(self) -> bool:
+        """Whether it is a node that is too old to work with this version."""
+        return self.build < OLDEST_BUILD and not self.is_keeper
+
+    @property
     def may_own(self) -> bool:
         """Whether it takes on runs and schedules."""
         return not self.is_draining and not self.is_guest
@@ -117,3 +124,14 @@ class Member(Struct, tag=46):
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""
         return bool(self.mesh and mesh) and self.mesh != mesh
+
+
+def upgrade_steps(members: Iterable[Member]) -> str:
+    """The sentence that refuses the outdated ones of the living members; empty: there are none."""
+    names = sorted(
+        {f"{each.name} on {each.host}" for each in members if each.is_outdated and each.status < Status.DEAD}
+    )
+    return ", ".join(names) and (
+        f"nodes of an older MeshFlow cannot work with this version ({', '.join(names)}); stop them all (meshflow stop "
+        "NODE, or meshflow down), upgrade MeshFlow there, and start them again; stores and programs keep working"
+    )

@@ -70,7 +70,7 @@ class DecoratedTask(WiredTask):
         super().__init__(name, **options)
         self._function = function
         if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
-            self._is_async = True  # It keeps the task from nodes that cannot await it (`core/run/old_nodes.py`).
+            self._is_async = True  # Stored fingerprints contain it.
         self._arguments = tuple(arguments)
         self._keywords = dict(keywords)
         self._parents = tuple(parents)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member, Status, upgrade_steps
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
 from meshflow.protocol.structs import Struct, replace
@@ -113,8 +113,11 @@ def find_problems(
 def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
     """Differences between nodes that cause problems: their versions of MeshFlow, and their clocks."""
     statuses = [report.status for report in reports if report.status is not None]
+    steps = upgrade_steps(each for status in statuses for each in (*status.members, *status.refused))
+    text, _, fix = steps.partition("; ")
+    outdated = [Problem("outdated_nodes", text, fix)] if steps else []
     latest = max((status.member.build for status in statuses), default=0)
-    outdated = [
+    outdated += [
         Problem(
             "earlier_build",
             f"node {status.member.name} has MeshFlow {status.version}, which lacks features of other nodes, "
@@ -122,7 +125,7 @@ def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
             "upgrade it",
         )
         for status in statuses
-        if status.member.build < latest
+        if status.member.build < latest and not status.member.is_outdated
     ]
     clocks = sorted((status.wall_at, status.member.name) for status in statuses if status.wall_at)
     if not clocks or clocks[-1][0] - clocks[0][0] <= _MAX_SKEW_S:

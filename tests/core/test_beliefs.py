@@ -6,10 +6,20 @@ import pytest
 
 from meshflow.core.membership.view import MAX_INCARNATION, MAX_RECORD_LENGTH
 from meshflow.ids import NodeId
+from meshflow.protocol.client_messages import Drain
 from meshflow.protocol.effects import Emit, Forget, Send
-from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated, Refuted
+from meshflow.protocol.events import (
+    MemberDied,
+    MemberJoined,
+    MemberLeft,
+    MemberSuspected,
+    MemberUpdated,
+    OutdatedRefused,
+    Refuted,
+)
 from meshflow.protocol.member import Status
 from meshflow.protocol.messages import Gossip, News, Probe, ProbeAck, Sync
+from meshflow.version import BUILD, OLDEST_BUILD
 from tests.core.membership_builders import (
     ANN,
     BOB,
@@ -18,7 +28,6 @@ from tests.core.membership_builders import (
     EVE,
     ME,
     contacted,
-    converse,
     dead,
     events,
     gossip,
@@ -48,13 +57,13 @@ def test_record_updates_member_only_at_higher_incarnation() -> None:
     assert me.members[BOB] == changed
 
 
-def test_record_that_an_old_node_has_abridged_is_completed_by_a_sync() -> None:
-    whole = member(BOB, incarnation=2, build=7, resources="cpus=4", store_generation=1)
-    me, cat = machine(ANN, CAT), machine(ANN, ME, me=CAT)
-    me.handle(ANN, gossip(member(BOB, incarnation=2, build=7)), 1.0)
-    cat.handle(ANN, gossip(whole, member(BOB, incarnation=2, build=7)), 1.0)
-    converse(me, cat, effects=[(me, [Send(CAT, me._sync_request())])], now=2.0)
-    assert me.members[BOB] == cat.members[BOB] == whole
+def test_outdated_node_is_no_member_and_is_told_to_leave_only_if_it_speaks_itself() -> None:
+    me, old = machine(ANN), member(BOB, build=OLDEST_BUILD - 1)
+    me.update_self(0.0, build=BUILD)
+    assert me.handle(ANN, gossip(old), 1.0) == [Emit(OutdatedRefused(old))]
+    assert Send(BOB, Drain(0)) in me.handle(BOB, gossip(old), 1.0)
+    me.handle(ANN, gossip(member(CAT, build=OLDEST_BUILD), member(DAN, is_keeper=True)), 1.0)
+    assert [each.id for each in me.alive()] == [ANN, ME, CAT, DAN]
 
 
 def test_gossip_of_old_incarnation_does_not_revive_dead_member() -> None:
@@ -117,11 +126,6 @@ def test_hosts_with_several_networks_may_have_an_address_in_common() -> None:
     for node, host in ((BOB, "10.1.0.2"), (CAT, "10.1.0.3")):
         me.handle(node, Sync(1, (member(node, address="tcp://10.0.2.15:47", further_hosts=(host,)),)), 1.0)
     assert (status_of(me, BOB), status_of(me, CAT)) == (Status.ALIVE, Status.ALIVE)
-
-
-def test_further_addresses_that_an_old_node_has_left_out_are_added() -> None:
-    me, whole = machine(ANN, BOB), member(BOB, further_hosts=("10.1.0.2",))
-    assert events(me.handle(ANN, gossip(whole, member(BOB)), 1.0)) == [MemberUpdated(whole)]
 
 
 def test_all_addresses_of_a_member_are_contacted_only_while_it_is_dead() -> None:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from meshflow.ids import NodeId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
@@ -37,6 +39,7 @@ def driven(names: str, edges: str, **settings: Any) -> DrivenDag:
     return run
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_unneeded_blob_is_dropped_only_after_log_write() -> None:
     run = driven("a b c", "a>b b>c")
     run.hand_out(1, to=BOB)
@@ -47,6 +50,7 @@ def test_unneeded_blob_is_dropped_only_after_log_write() -> None:
     ]
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_lost_input_is_recomputed_before_its_consumer_reruns() -> None:
     run = driven("a b", "a>b")
     run.hand_out(1, to=BOB)
@@ -60,6 +64,7 @@ def test_lost_input_is_recomputed_before_its_consumer_reruns() -> None:
     assert run.queued() == [1]
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_missing_input_that_cannot_be_recomputed_fails_task_after_max_losses() -> None:
     run = DrivenDag(dag("a b", "a>b"), max_losses=2)
     run.begin()
@@ -72,6 +77,7 @@ def test_missing_input_that_cannot_be_recomputed_fails_task_after_max_losses() -
     assert run.fold.reason == "task 'b' failed: its input 'stored' cannot be read: no node has it, nor has the store"
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_value_lost_max_losses_times_fails_its_consumer() -> None:
     run = driven("a b", "a>b", max_losses=1)
     run.hand_out(1)
@@ -108,6 +114,7 @@ def test_remaining_blobs_are_dropped_when_run_ends() -> None:
     assert written.released[-1] == Send(ANN, BlobsDone(RUN, ()))
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
     run = driven("a b", "a>b")
     run.hand_out(1)
@@ -118,6 +125,7 @@ def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
     assert run.write().entries == [RunEnded(State.FAILED, "task 'b' failed: no")]
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_dead_or_silent_blob_holder_does_not_block_run_end() -> None:
     gone, silent = (driven("a b", "a>b", keep_s=60.0) for _ in range(2))
     for run in (gone, silent):

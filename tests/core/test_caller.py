@@ -13,7 +13,6 @@ from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Retur
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.structs import replace
-from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, RUN, member
 from tests.core.calling import CALLS, CODE, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
 
@@ -130,15 +129,6 @@ def test_queues_without_serving_node_are_reported() -> None:
     assert calling.caller.unserved == {"gpu": 2}
     calling.caller.set_members([member(ANN, queues=("gpu", "task")), member(BOB, queues=("gpu",), is_draining=True)])
     assert calling.caller.unserved == {}
-
-
-def test_a_node_of_the_first_version_gets_calls_only_on_queues_of_its_own() -> None:
-    calling = Calling(ANN, BOB)
-    calling.caller.set_members([member(ANN, build=BUILD), member(BOB, build=3, queues=("task", "gpu"))])
-    calling.add(b"1")
-    calling.add(b"2", function=GPU)
-    calling.grant(BOB, 2)
-    assert [job.queue for work in calling.pop(BOB) if isinstance(work, Work) for job in work.jobs] == ["gpu"]
 
 
 def test_draining_node_gets_no_calls() -> None:

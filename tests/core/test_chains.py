@@ -1,11 +1,10 @@
 """Tasks that go to a node with those that follow them: which these are, and what their owner makes of what it hears."""
 
 import itertools
-from dataclasses import replace
 
 import pytest
 
-from meshflow.core.run.chains import SINCE_BUILD, ChainLength, followers
+from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.attempts import Attempt
@@ -17,11 +16,11 @@ from tests.core.builders import ANN, BOB, attempt, dag, finished, member, task
 from tests.core.driven import DrivenDag
 
 
-def in_a_row(count: int = 3, build: int = SINCE_BUILD) -> DrivenDag:
-    """So many tasks, one behind the other; the nodes are of that build."""
+def in_a_row(count: int = 3) -> DrivenDag:
+    """So many tasks, one behind the other."""
     names = "abcdefgh"[:count]
     driven = DrivenDag(dag(" ".join(names), " ".join(f"{a}>{b}" for a, b in itertools.pairwise(names))))
-    driven.dispatcher.set_members([replace(member(node), build=build) for node in (ANN, BOB)])
+    driven.dispatcher.set_members([member(node) for node in (ANN, BOB)])
     driven.begin()
     driven.queued()
     return driven
@@ -100,11 +99,6 @@ def test_chained_task_starts_only_when_predecessor_end_is_reported() -> None:
     assert driven.report(done(1, 2), first=2) == []
     assert reported(driven) == [("completed", 1), ("start", 2), ("completed", 2)]
     assert driven.fold.is_done
-
-
-def test_node_without_support_for_chains_gets_none() -> None:
-    (job,) = in_a_row(build=SINCE_BUILD - 1).owner.make_jobs([0], ANN, 0.0)
-    assert job.attempts == (attempt(0),)
 
 
 def test_chained_task_returned_unstarted_is_not_logged_and_keeps_attempt_number() -> None:

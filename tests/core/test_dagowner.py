@@ -213,6 +213,7 @@ def test_duplicate_reports_are_acknowledged_again_but_applied_once() -> None:
 # --- failures ---
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_failed_task_is_requeued_after_retry_delay_with_backoff() -> None:
     driven = DrivenDag(dag("a b", "a>b", task("a", retries=2, retry_delay_s=10.0, backoff=3.0)))
     driven.begin()

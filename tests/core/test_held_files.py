@@ -1,5 +1,7 @@
 """Which node an owner takes for the one that has the files of a task."""
 
+import pytest
+
 from meshflow.core.owner.blob_tracker import HeldFiles
 from meshflow.ids import NO_NODE
 from tests.core.builders import ANN, BOB, attempt, dag, finished, task
@@ -28,6 +30,7 @@ def test_task_prefers_node_with_most_bytes_of_its_files() -> None:
     assert run.owner.blobs.home(2, 3)[0] == ANN
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_small_run_prefers_one_node_except_for_task_already_attempted() -> None:
     run = DrivenDag(dag("first next", "first>next", task("next", retries=1)))
     run.begin()

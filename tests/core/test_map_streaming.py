@@ -3,8 +3,7 @@ memory."""
 
 from typing import Any
 
-from meshflow.core.dispatch.dispatch import STREAMING_BUILD
-from meshflow.core.run.dagrun import DagRun, Step
+from meshflow.core.run.dagrun import Step
 from meshflow.core.run.lineage import tasks_to_recompute, values_to_save
 from meshflow.core.run.retries import finished_entry
 from meshflow.protocol.jobs import Input
@@ -67,14 +66,10 @@ def test_element_is_dropped_after_its_successor_and_recomputed_from_lineage() ->
     assert run.apply(ended(B0)) == Step(ready=(SUM,))
 
 
-def test_without_streaming_map_waits_for_whole_list_unless_logged_as_following() -> None:
-    run = DagRun(PIPE, is_streaming=False)
-    assert [run.apply(each) for each in (split(A), ended(A1), ended(A0))] == [Step(), Step(), Step(ready=(B,))]
-    assert [each.task for each in run.inputs(B)] == ["a", "a[0]", "a[1]"]
-    later = DagRun(PIPE, is_streaming=False)
-    for entry in (split(A), ended(A1), split(B, follows=True)):
-        later.apply(entry)
-    assert later.ready() == (A0, B1)
+def test_map_that_format_1_has_split_after_its_whole_parent_goes_on() -> None:
+    run = fold(PIPE, split(A), ended(A1), ended(A0), split(B))
+    assert run.ready() == (B0, B1)
+    assert [run.apply(ended(each)) for each in (B0, B1)] == [Step(), Step(ready=(SUM,))]
 
 
 def test_rows_that_contain_their_elements_need_nothing_of_the_parent() -> None:
@@ -82,26 +77,9 @@ def test_rows_that_contain_their_elements_need_nothing_of_the_parent() -> None:
     assert (run.take_unneeded(), run.inputs(B0)) == ([large(A0)], (Input("b", None, ROWS[0]),))
 
 
-def test_older_node_gets_no_streaming_instance() -> None:
-    driven = DrivenDag(PIPE, split(A), ended(A1), split(B, follows=True))
-    driven.dispatcher.set_members([member(ME), member(ANN, build=STREAMING_BUILD), member(BOB)])
-    driven.begin()
-    assert driven.owner.runnable_on([A0, B1], BOB) == [A0]
-    assert driven.queued() == [A0]
-    driven.dispatcher.demand(ANN, 5, 0, 0.0)
-    assert [job.task for allotment in driven.dispatcher.assign(0.0) for job in allotment.jobs] == [B1]
-
-
-def test_older_node_gets_no_task_that_it_would_misread() -> None:
-    driven = DrivenDag(dag("plain star", "", task("star", files=("raw/*",))))
-    driven.dispatcher.set_members([member(ME), member(ANN, build=STREAMING_BUILD), member(BOB)])
-    driven.begin()
-    assert [driven.owner.runnable_on([0, 1], node) for node in (BOB, ANN)] == [[0], [0, 1]]
-
-
 def test_streaming_instance_is_queued_only_after_split_is_logged() -> None:
     driven = DrivenDag(PIPE, split(A), ended(A1))
-    driven.dispatcher.set_members([member(node, build=STREAMING_BUILD) for node in (ME, ANN, BOB)])
+    driven.dispatcher.set_members([member(node) for node in (ME, ANN, BOB)])
     driven.begin()
     driven.hand_out(B, A0)
     driven.report(finished(attempt(B), rows=ROWS, follows=True), finished(attempt(A0)))

@@ -60,6 +60,7 @@ def gone(of: Member, status: Status) -> Gossip:
 # --- a run on a mesh of one ---
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_single_node_claims_and_completes_a_workflow() -> None:
     noding = Noding()
     noding.submit()

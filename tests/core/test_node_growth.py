@@ -3,6 +3,8 @@
 from collections import OrderedDict, deque
 from dataclasses import replace
 
+import pytest
+
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import Watch
@@ -62,6 +64,7 @@ def drive_one(noding: Noding, number: int, now: float) -> None:
     assert noding.node.status.owned == ()
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_node_state_does_not_grow_with_finished_runs() -> None:
     sub = dag("x y", "x>y", name="sub")
     first = dag("a b", "a>b")

@@ -5,6 +5,8 @@ The finer points are in `test_owned_details.py`.
 
 import math
 
+import pytest
+
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.asks import DagCreation, LogAppend, RecordRepair, RunClosure
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost, StoreProblem
@@ -34,6 +36,7 @@ OTHER = RunId("other/d:1")
 # --- from the submission to the end ---
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_a_submitted_run_is_found_claimed_driven_and_ended() -> None:
     owning = driving()
     (job,) = owning.work()
@@ -411,6 +414,7 @@ def test_appended_batches_are_published_to_watchers() -> None:
     assert published[0].entries == (DagStarted("d:1", "d", "autostart/d"),)
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_a_failed_task_fails_its_dag_run_and_the_workflow_run_with_the_reason() -> None:
     owning = driving(Blueprints(dag("a b", "a>b")))
     (job,) = owning.work()

@@ -1,5 +1,7 @@
 """A paused run starts no task, whichever node manages its dag runs."""
 
+import pytest
+
 from meshflow.ids import NodeId
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import State, Stop
@@ -30,6 +32,7 @@ def finish_first(noding: Noding) -> None:
     noding.settle()
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_the_running_task_ends_and_its_successor_waits_until_the_run_is_resumed() -> None:
     noding = begun()
     told(noding, PauseRun(WF, 1.0))
@@ -65,6 +68,7 @@ def test_only_node_contacted_by_client_broadcasts_pause() -> None:
     assert RunOpen(WF) not in noding.pop_sent(ANN)
 
 
+@pytest.mark.usefixtures("without_chains")
 def test_a_paused_run_can_be_stopped() -> None:
     noding = begun()
     told(noding, PauseRun(WF, 1.0))

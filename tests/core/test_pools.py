@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings, permanent, streaming
+from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings, permanent
 from meshflow.core.lifetime import longest_task_s
 from meshflow.core.pools import (
     Demand,
@@ -152,12 +152,12 @@ def test_a_task_counts_for_the_oldest_pool_with_room() -> None:
     assert jobs_wanted([replace(first, is_closed=True), second], {PLAIN: 8}) == {"first": 0, "second": 2}
 
 
-def test_demand_includes_old_owners_and_calls_that_can_leave_their_host() -> None:
+def test_demand_includes_calls_that_can_leave_their_host() -> None:
     calls = OpenCalls(RunId("calls:c"), "f", "task", 2, 5), OpenCalls(RunId("calls:c"), "f", "task", 0, 3, "gpus=1")
     statuses = [
-        status(waiting={"task": 4}, calls=(*calls, replace(calls[0], is_local=True))),
+        status(demand=(("task", "", 4),), calls=(*calls, replace(calls[0], is_local=True))),
         status(waiting={"task": 7}, demand=(("task", "", 1), ("task", "gpus=1", 6))),
-        status(waiting={"task": 100}, is_behind=True),
+        status(demand=(("task", "", 100),), is_behind=True),
     ]
     assert demand_of(statuses) == {PLAIN: 10, ("task", "gpus=1"): 9}
     assert [(each.function, each.waiting) for each in call_counts([NodeReport(LOGIN, statuses[0])])] == [("f", 17)]
@@ -165,7 +165,7 @@ def test_demand_includes_old_owners_and_calls_that_can_leave_their_host() -> Non
 
 def test_an_owner_reports_any_number_of_needs_in_few_lines() -> None:
     dispatcher, run = Dispatcher(DispatchSettings(), LOGIN.id), RunId("r/d")
-    dispatcher.push_tasks(run, range(3), streaming("task"), 0)
+    dispatcher.push_tasks(run, range(3), "task", 0)
     for task in range(3, 1003):
         dispatcher.push_tasks(run, [task], "task", 0, NO_NODE, f"memory={GB + task}")
     dispatcher.push_tasks(run, [1003], "task", 0, NO_NODE, "gpus=1")
@@ -174,11 +174,10 @@ def test_an_owner_reports_any_number_of_needs_in_few_lines() -> None:
     assert len(lines) < 20
 
 
-def test_only_a_current_permanent_node_of_its_host_and_mesh_submits() -> None:
+def test_only_a_permanent_node_of_its_host_and_mesh_submits() -> None:
     changes: list[dict[str, Any]] = [
         {"host": "b"},
         {"mesh": "copy"},
-        {"build": 3},
         {"lifetime_s": 9},
         {"is_draining": True},
     ]

@@ -1,9 +1,9 @@
 """When a file is complete, and which node looks for it."""
 
-from meshflow.core.upkeep.watches import SINCE_BUILD, Arrivals, Sighting, Version, reason_of, watcher_of
+from meshflow.core.upkeep.watches import Arrivals, Sighting, Version, reason_of, watcher_of
 from meshflow.protocol.records import FolderWatch, Schedule, State, WatchStatus
 from meshflow.protocol.structs import replace
-from tests.core.builders import ANN, BOB, ME, member, workflow_record
+from tests.core.builders import ANN, BOB, member, workflow_record
 
 WATCH = workflow_record(
     state=State.COMPLETED, schedule=Schedule("", "UTC", (), watch=FolderWatch("/raw", "$n.h5", "", 5.0, 20, "lab"))
@@ -42,8 +42,8 @@ def test_store_is_asked_about_a_file_only_when_it_is_new_has_changed_or_returns(
 
 
 def test_watcher_is_on_the_host_of_the_watch_if_a_node_there_can_do_it():
-    ann, bob = member(ANN, host="lab", build=SINCE_BUILD), member(BOB, host="other", build=SINCE_BUILD)
-    unable = [member(ME, host="lab"), replace(ann, queues=("task",)), replace(ann, is_draining=True)]
+    ann, bob = member(ANN, host="lab"), member(BOB, host="other")
+    unable = [replace(ann, queues=("task",)), replace(ann, is_draining=True)]
     assert watcher_of(WATCH, [bob, ann]) == ANN
     assert watcher_of(WATCH, [*unable, bob]) == BOB
     assert watcher_of(WATCH, unable) is None

@@ -129,18 +129,6 @@ def test_without_mesh_this_host_is_checked_and_nothing_is_made(mesh: RealMesh, t
 
 
 @STRESS
-def test_older_node_is_not_asked_and_not_called_healthy(make_mesh: MakeMesh) -> None:
-    older = "import meshflow.version as v; v.BUILD, v.__version__ = 3, '0.1.0'; from meshflow.cli import main; main()"
-    mesh = make_mesh(program=("-c", older))
-    mesh.start("old")
-    mesh.await_ready()
-    mesh.command[-2:] = ["-m", "meshflow"]
-    report = doctor(mesh)
-    assert report["found"]["meshflow_differs"].startswith("MeshFlow is 0.1.0 on node old")
-    assert (report["checked"], [each["name"] for each in report["unchecked"]]) == ([], ["node old"])
-
-
-@STRESS
 def test_modules_that_travel_with_a_run_are_not_missed(mesh: RealMesh) -> None:
     pytest.importorskip("fsspec")
     mesh.start("a")

@@ -56,7 +56,7 @@ def test_dependence_on_embedded_store_of_one_host_is_reported(mesh: FakeMesh) ->
 
 
 def test_node_that_lacks_features_is_reported(mesh: FakeMesh) -> None:
-    mesh.bob.member = replace(mesh.bob.member, build=1)
+    mesh.bob.member = replace(mesh.bob.member, build=8)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
     assert re.match(r"node bob has MeshFlow \S+, which lacks features of other nodes", trouble.text)

@@ -8,12 +8,12 @@ from meshflow.cli.base import command, echo, mesh_options, named_runs, open_clie
 from meshflow.cli.completion import runs, runs_and_nodes
 from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing
+from meshflow.protocol.member import Member, upgrade_steps
 from meshflow.protocol.records import Stop
 from meshflow.views.references import NotFound, find_node
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.protocol.member import Member
 
 
 @command("stop")
@@ -48,7 +48,7 @@ def cancel(references: tuple[str, ...], reason: str, output: str) -> None:
 def _stop(client: "Client", reference: str, reason: str) -> list[Document]:
     members = client.mesh.living()
     is_node = any(member.name == reference for member in members)
-    if is_node and not client.runs(workflow=reference, limit=1):
+    if is_node and (upgrade_steps(members) or not client.runs(workflow=reference, limit=1)):
         return [_drain(client, find_node(reference, members))]
     try:
         return _end_runs(client, reference, Stop.STOP, reason)
@@ -60,7 +60,7 @@ def _stop(client: "Client", reference: str, reason: str) -> list[Document]:
             raise NotFound(f"{no_run}; and no node has this name", hint) from None
 
 
-def _drain(client: "Client", member: "Member") -> Document:
+def _drain(client: "Client", member: Member) -> Document:
     return document("ending", member.id, target="node", name=member.name, accepted=client.mesh.drain(member))
 
 

@@ -28,7 +28,6 @@ from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.run.needs import MAX_RAISES, memory_advice, with_more_memory
-from meshflow.core.run.old_nodes import for_calls
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsNeeded
@@ -266,7 +265,7 @@ class Caller:
         """Update the living members. Calls on former members are sent again."""
         alive = {member.id: None for member in members}
         self._members, guests = members, self._dispatcher.guests
-        self._waiting.set_members(for_calls(members), self.lease_supply.is_local)
+        self._waiting.set_members(members, self.lease_supply.is_local)
         for node in self._active.nodes:
             if node not in alive:
                 for number, _ in self._active.at(node):

@@ -40,14 +40,8 @@ again, which costs bytes but does no harm."""
 _MIN_CANDIDATES = 16
 """The number of nodes that are checked for an offer, even if only one is needed."""
 
-STREAMING_BUILD = 4
-"""Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
-
 AHEAD_BUILD = 9
 """Nodes with a lower `version.BUILD` fetch no inputs before they get the job, and know no forfeited credit."""
-
-_STREAMING = " (on nodes of version 0.2.0 or later)"
-
 
 _PERMANENT = " (on nodes without a lifetime)"
 
@@ -57,14 +51,9 @@ def permanent(queue: str) -> str:
     return queue + _PERMANENT
 
 
-def streaming(queue: str) -> str:
-    """The queue that those nodes of `queue` serve which have at least `STREAMING_BUILD`."""
-    return queue + _STREAMING
-
-
 def plain_queue(name: str) -> str:
-    """The opposite of `permanent` and `streaming`."""
-    return name.removesuffix(_STREAMING).removesuffix(_PERMANENT)
+    """The opposite of `permanent`."""
+    return name.removesuffix(_PERMANENT)
 
 
 class DispatchSettings(Struct):
@@ -118,13 +107,6 @@ class _QueueState(Struct, frozen=False):
         return -math.inf if self.owed else self.offered_at + (spread_s if self.new_count else self.pause_s)
 
 
-def _queues_of(member: Member, *, has_streaming: bool) -> tuple[str, ...]:
-    if member.is_draining:
-        return ()
-    is_streaming = has_streaming and member.build >= STREAMING_BUILD
-    return (*member.queues, *map(streaming, member.queues)) if is_streaming else member.queues
-
-
 def _with_permanent_queues(member: Member) -> Member:
     return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
 
@@ -171,8 +153,6 @@ class Dispatcher:
         self.settings = settings
         self.with_needs = NeedsQueue(me, self._plain_order)
         self._ranks = ranks
-        self.is_mixed = False
-        """Whether a member is older than `STREAMING_BUILD`."""
         self.guests: dict[NodeId, None] = {}
         """The members with a lifetime, from the one that ends first."""
         self.expects_guests = False
@@ -212,17 +192,13 @@ class Dispatcher:
     @property
     def demand_lines(self) -> tuple[tuple[str, str, int], ...]:
         """The waiting jobs as queue, needs and number, for pools. Those that no guest may get have another queue."""
-        plain = [(name.removesuffix(_STREAMING), "", len(line.jobs)) for name, line in self._lines.items()]
+        plain = [(name, "", len(line.jobs)) for name, line in self._lines.items()]
         return (*plain, *self.with_needs.demand_lines)
 
     def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
         lines = [self._lines[name].jobs for name in queues if name in self._lines]
         orders = [Order(jobs.priority // self._ranks, *jobs.urgency(run)) for jobs in lines if len(jobs)]
         return max(orders, key=lambda order: (*order[:2], order.rank or 0.0), default=None)
-
-    def build_of(self, member: NodeId) -> int | None:
-        """The `version.BUILD` of a member; None: it is gone."""
-        return self._builds.get(member)
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
@@ -233,9 +209,7 @@ class Dispatcher:
             members = [_with_permanent_queues(member) for member in members]
         self.with_needs.set_members(members)
         before = self._queues
-        self.is_mixed = any(member.build < STREAMING_BUILD and not member.is_keeper for member in members)
-        has_streaming = self.is_mixed or any(name.endswith(_STREAMING) for name in self._lines)
-        self._queues = {member.id: _queues_of(member, has_streaming=has_streaming) for member in members}
+        self._queues = {member.id: () if member.is_draining else member.queues for member in members}
         self._slots = {member.id: member.slots for member in members}
         self.has_hosts = len({member.host for member in members if member.slots}) > 1
         self._builds = {member.id: member.build for member in members}
@@ -250,10 +224,6 @@ class Dispatcher:
             line.notified_at = {peer: at for peer, at in line.notified_at.items() if peer in self._queues}
             serving = self._serving.get(name, ())
             line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
-
-    def is_served(self, queue: str) -> bool:
-        """Whether a node takes jobs of this queue."""
-        return queue in self._serving
 
     def serving(self, queue: str) -> Sequence[NodeId]:
         """The nodes that take jobs of this queue."""

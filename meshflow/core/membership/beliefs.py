@@ -12,7 +12,8 @@ Invariants:
    refute (Lifeguard's buddy system).
 5. If a member still communicates with this node, it is not declared dead because of other members alone. Nor does a
    verdict count fully if its sender was recently considered dead here: it is only an accusation.
-6. A node that names another mesh never becomes a member.
+6. A node that names another mesh never becomes a member. Nor does an outdated one, which is also told to leave: it may
+   have the store, and would take the runs of nodes that do not answer it.
 7. Claims of an unknown sender count only if they are about the sender itself, and make it a member only if they are its
    own record. So clients, which send other messages, never become members.
 
@@ -27,9 +28,10 @@ from meshflow.core.membership.gossip import GossipQueue, transmit_limit
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.neighbours import Neighbours
 from meshflow.core.membership.suspicion import CUT_OFF_QUORUM, MAX_CONFIRMATIONS, Suspicions
-from meshflow.core.membership.view import MAX_INCARNATION, View, completes, is_acceptable, is_living, is_newer
+from meshflow.core.membership.view import MAX_INCARNATION, View, is_acceptable, is_living, is_newer
 from meshflow.core.worker.recent import Recent
 from meshflow.ids import NodeId
+from meshflow.protocol.client_messages import Drain
 from meshflow.protocol.effects import Effect, Emit, Forget, Send
 from meshflow.protocol.events import (
     MemberDied,
@@ -37,6 +39,8 @@ from meshflow.protocol.events import (
     MemberLeft,
     MemberSuspected,
     MemberUpdated,
+    OutdatedRefused,
+    Refusal,
     Refuted,
     StrangerRefused,
 )
@@ -74,7 +78,7 @@ class Beliefs:
         self._back_at: dict[NodeId, float] = {}
         """The times at which members returned that this node had considered dead."""
         self._refused: Recent[NodeId, None] = Recent(_MAX_REFUSED)
-        """Nodes of other meshes that were already reported."""
+        """The refused nodes that were already reported."""
         self._settings = settings
         self._my_id = me.id
 
@@ -148,13 +152,16 @@ class Beliefs:
         # Suspicion travels as verdicts, which name the accusers; a suspect in a view is a living member.
         status = Status.ALIVE if is_living(record) else record.status
         known = self.view.members.get(record.id)
-        is_news = known is None or is_newer(record.incarnation, status, known) or completes(record, known)
+        is_news = known is None or is_newer(record.incarnation, status, known)
         if not is_news and record.id != self._my_id:
             return []  # first, because this is true for nearly every record of a sync
         if not is_acceptable(record) or (sender != record.id and sender not in self.view.members):
             return []
         if record.is_foreign_to(self.view.me.mesh):
-            return self._refuse(record)
+            return self._refuse(StrangerRefused(record, record.mesh))
+        if record.is_outdated and self.view.me.build:  # Keepers have no build, and leave this to the nodes.
+            effects = self._refuse(OutdatedRefused(record)) if is_living(record) else []
+            return [*effects, Send(sender, Drain(0))] if sender == record.id else effects
         if status is Status.DEAD:
             return self._apply_death_claim(record, sender, now)
         if status is Status.LEFT:
@@ -257,11 +264,11 @@ class Beliefs:
         self.view.put(changed, now)
         self.queue.add(changed.id)
 
-    def _refuse(self, foreign: Member) -> list[Effect]:
-        if foreign.id in self._refused:
+    def _refuse(self, refusal: Refusal) -> list[Effect]:
+        if refusal.member.id in self._refused:
             return []  # It tries again and again.
-        self._refused.note(foreign.id, None)
-        return [Emit(StrangerRefused(foreign, foreign.mesh))]
+        self._refused.note(refusal.member.id, None)
+        return [Emit(refusal)]
 
     # --- changes of mind, each named for the new belief ---
 

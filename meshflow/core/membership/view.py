@@ -8,8 +8,7 @@ Invariants:
 2. Only the member itself can change anything but its status.
 3. Dead and departed members are remembered for a limited time and up to a limited number, so that their late messages
    do not make them alive again.
-4. Two views have the same digests if they contain the same living members at the same incarnations. An abridged
-   record counts as another one, so that a sync completes it.
+4. Two views have the same digests if they contain the same living members at the same incarnations.
 
 Source: SWIM, section 4.2, with one difference: a member that was declared dead may return at a higher incarnation.
 """
@@ -32,9 +31,6 @@ DIGEST_PARTS = 61
 """The number of parts of a view that are compared separately. It is a prime, so that ids are spread over the parts,
 whatever their last digits are."""
 
-_RESOURCES_BUILD = 6
-"""From this build on, every node has `resources`."""
-
 _DIGEST_MODULUS = 2**61 - 1
 """A prime within the range of integers in messages. In one of 10^18 cases, a difference between two views is not
 detected."""
@@ -43,18 +39,6 @@ detected."""
 def is_newer(incarnation: int, status: Status, known: Member) -> bool:
     """Whether a claim about a member replaces the known state of this member."""
     return (incarnation, status) > (known.incarnation, known.status)
-
-
-def is_abridged(record: Member) -> bool:
-    """Whether a node of version 0.1.0 has passed the record on, and left out the fields that it does not know."""
-    return record.build >= _RESOURCES_BUILD and not record.resources
-
-
-def completes(record: Member, known: Member) -> bool:
-    """Whether a record is the whole form of the known one."""
-    is_same = record.incarnation == known.incarnation and record.status is known.status is Status.ALIVE
-    has_more_hosts = bool(record.further_hosts) and not known.further_hosts  # A keeper's record never seems abridged.
-    return is_same and (has_more_hosts or (is_abridged(known) and not is_abridged(record)))
 
 
 def is_living(member: Member) -> bool:
@@ -184,7 +168,7 @@ class View:
         assert self._digests is not None
         number = _number(member.id)
         part = number % DIGEST_PARTS
-        change = sign * number * (2 * member.incarnation + 1 + is_abridged(member))
+        change = sign * number * (2 * member.incarnation + 1)
         self._digests[part] = (self._digests[part] + change) % _DIGEST_MODULUS
 
 

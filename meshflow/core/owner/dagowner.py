@@ -14,9 +14,8 @@ Invariants:
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 8. Tasks that free memory go before the other tasks of their priority (`order.py`), and then those with the longest
    way to the end (`ranking.py`).
-9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`, `old_nodes.py`).
-10. No guest gets an `at_most_once` task without a duration, because it might cut it.
-11. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
+9. No guest gets an `at_most_once` task without a duration, because it might cut it.
+10. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
     its reports when it is a member again.
 """
 
@@ -25,7 +24,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
-from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, permanent, streaming
+from meshflow.core.dispatch.dispatch import Dispatcher, permanent
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.core.lifetime import needs_after_cut
@@ -39,16 +38,14 @@ from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.stop_notices import stop_messages
-from meshflow.core.run import chains, order
+from meshflow.core.run import order
 from meshflow.core.run.dagrun import DagRun, Step
-from meshflow.core.run.old_nodes import LaterTasks
 from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import finished_entry, lost_entry, out_of_memory_entry, retry_wait_s, returned_entry
 from meshflow.core.worker.backlog import rows_bytes
 from meshflow.ids import NO_NODE, NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.dependencies import SINCE_BUILD, UNOBSERVED_NODE
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.graph import DagDefinition
@@ -126,7 +123,6 @@ class DagOwner:
         self._record = record
         self._definition = definition
         self._dispatcher = dispatcher
-        self._is_observed = fold.spec.ingredients is not None
         self._settings = settings
         self._names = names
         self._delayed: Deadlines[int] = Deadlines()
@@ -143,7 +139,6 @@ class DagOwner:
         self._is_ending = self._is_gathering = False
         """Whether the last `flush` left something to a later one."""
         self._offset_s = 0.0
-        self._later: LaterTasks | None = None
 
     # --- taking charge ---
 
@@ -242,25 +237,14 @@ class DagOwner:
     def _place(self, task: int) -> _Place:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
-        is_streaming = self._dispatcher.is_mixed and not needs and self._needs_later_node(task)
         is_permanent = self._dispatcher.expects_guests and self._needs_permanent_node(task)
         queue = permanent(spec.queue) if is_permanent else spec.queue
         home = self.blobs.home(task, len(self._dispatcher.serving(spec.queue)))
-        return _Place(streaming(queue) if is_streaming else queue, spec.priority, needs, *home)
+        return _Place(queue, spec.priority, needs, *home)
 
     def _needs_permanent_node(self, task: int) -> bool:
         spec = self.fold.tasks.shapes[task]
         return spec.at_most_once and spec.splits is None and DURATION not in amounts_of(self.fold.needs.of(task, spec))
-
-    @property
-    def _later_tasks(self) -> LaterTasks:
-        self._later = self._later or LaterTasks(self._definition)
-        return self._later
-
-    def _needs_later_node(self, task: int) -> bool:
-        spec, later = self.fold.tasks.shapes[task], self._later_tasks
-        is_better = spec.payload in later.with_settings and self._dispatcher.is_served(streaming(spec.queue))
-        return is_better or self.fold.streams(task) or spec in later
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -294,29 +278,21 @@ class DagOwner:
 
     def runnable_on(self, tasks: Sequence[int], to: NodeId, needs: str = "") -> list[int]:
         """Those of the tasks that need an attempt now, and can have it on that node, which has booked these `needs`.
-        The others wait for another node if they need one (invariants 9 and 10)."""
+        The others wait for another node if they need one (invariant 9)."""
         found = self.waiting_of(tasks)
         if own := self.fold.needs.own:  # A task that needs more by now waits in another line too.
             found = [task for task in found if own.get(task, needs) == needs]
-        if to in self._dispatcher.guests:
-            needs_other = self._needs_permanent_node
-        elif self._dispatcher.build(to) < STREAMING_BUILD:
-            needs_other = self._needs_later_node
-        else:
+        if to not in self._dispatcher.guests:
             return found
-        self._push([task for task in found if needs_other(task)])
-        return [task for task in found if not needs_other(task)]
+        self._push([task for task in found if self._needs_permanent_node(task)])
+        return [task for task in found if not self._needs_permanent_node(task)]
 
     def make_jobs(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
         not returned: after the log contains their start (invariant 3), or after the store has the inputs that are too
         large for a message."""
         jobs: list[DagJob] = []
-        build = self._dispatcher.build(to)
-        knows_chains = build >= STREAMING_BUILD or (build >= chains.SINCE_BUILD and self._later_tasks.is_empty)
-        for job, parent_inputs, waits in self._jobs.make(
-            tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains
-        ):
+        for job, parent_inputs, waits in self._jobs.make(tasks, pack_size, self._dispatcher.members):
             self.blobs.note_sent(parent_inputs, to)
             self.active.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), is_sent=not waits)
             late = [Send(to, Work((job,), {job.payload: self.code(job.payload)}, 0))] if waits else []
@@ -355,7 +331,7 @@ class DagOwner:
 
     def reports(self, sender: NodeId, message: Reports, now: float) -> list[Effect]:
         """Accept the new reports. After a missing one, accept none, so that they are sent again."""
-        if self._absent.is_awaited(sender):  # invariant 11
+        if self._absent.is_awaited(sender):  # invariant 10
             return []
         effects: list[Effect] = []
         for report in self._receipts.take(sender, message):
@@ -375,7 +351,6 @@ class DagOwner:
 
     def _finished(self, sender: NodeId, report: Finished, now: float) -> list[Effect]:
         attempt = report.attempt
-        self._note_build(sender)
         if not self.active.is_current(attempt, sender):
             self.blobs.discard(attempt.task, report.value)
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
@@ -414,13 +389,7 @@ class DagOwner:
                 end = replace(end, dependencies=each.dependencies)
                 self._follow(self._record_entry(end, len(end.value.inline) + len(end.dependencies)))
 
-    def _note_build(self, sender: NodeId) -> None:
-        if self._is_observed and (build := self._dispatcher.build_of(sender)) is not None and build < SINCE_BUILD:
-            self._is_observed = False
-            self.log.add(Noted(UNOBSERVED_NODE))
-
     def _completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:
-        self._note_build(sender)
         if not self.fold.started_on.keys() >= set(report.tasks):  # invariant 6: each follows from the last
             return [effect for each in split_completed(report) for effect in self._finished(sender, each, now)]
         end, stale = end_entry(
@@ -483,7 +452,7 @@ class DagOwner:
         """A node lists its attempts of this run: adopt unknown ones, declare missing ones lost, and cancel outdated
         ones. Unless this is an answer to this owner, the node may not know the new owner yet, and may still report
         these attempts to the previous one."""
-        if self._absent.is_awaited(sender):  # invariant 11
+        if self._absent.is_awaited(sender):  # invariant 10
             return []
         if is_answer or listed:
             self._takeover.settle(sender)

@@ -47,11 +47,8 @@ class JobFactory:
         self._large = LargeInputs(log, max_inputs_bytes)
         self.chain_length = ChainLength()
 
-    def make(
-        self, tasks: Sequence[int], pack_size: int, members: Container[NodeId], *, knows_chains: bool
-    ) -> Iterator[PreparedJob]:
-        """The jobs for the next attempts at `tasks`, in packs of up to `pack_size`. `members` are alive.
-        `knows_chains`: whether the node that gets the jobs can run a task together with the tasks that follow it."""
+    def make(self, tasks: Sequence[int], pack_size: int, members: Container[NodeId]) -> Iterator[PreparedJob]:
+        """The jobs for the next attempts at `tasks`, in packs of up to `pack_size`. `members` are alive."""
         for pack in self._run.packs(tasks, pack_size):
             parent_inputs = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(parent_inputs)
@@ -62,7 +59,7 @@ class JobFactory:
                 yield from (PreparedJob(self._single(task, inputs, initial), parent_inputs, waits) for task in pack)
             elif len(pack) > 1:
                 yield PreparedJob(self._pack(pack, inputs, initial), parent_inputs, waits)
-            elif knows_chains and not waits and (more := followers(self._run, pack[0], self.chain_length.limit)):
+            elif not waits and (more := followers(self._run, pack[0], self.chain_length.limit)):
                 yield PreparedJob(self._chain(pack[0], more, inputs, initial), parent_inputs, waits)
             else:
                 yield PreparedJob(self._single(pack[0], inputs, initial), parent_inputs, waits)
@@ -71,7 +68,7 @@ class JobFactory:
         run = self._run
         spec = run.tasks.shapes[task]
         # A result that cannot be created again must not only be on a node. A split can always be repeated.
-        persist = spec.persist or spec.at_most_once if spec.splits is None else not run.is_streaming
+        persist = (spec.persist or spec.at_most_once) and spec.splits is None
         fields = self._fields(task, inputs, persist=persist)
         needs, timeout_s = run.needs.of(task, spec), spec.timeout_s
         if mapped := run.mapped_name(task):

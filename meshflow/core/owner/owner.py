@@ -424,8 +424,7 @@ class Owner:
         self, load: Load, definition: DagDefinition, record: RunRecord, log: RunLog, now: float
     ) -> list[Effect]:
         keeps_ends = len(definition.spec.tasks) <= self._settings.max_provenance_tasks
-        is_streaming = not self.dispatcher.is_mixed
-        fold = DagRun(definition.spec, keeps_ends=keeps_ends, is_streaming=is_streaming, keep_going=record.keep_going)
+        fold = DagRun(definition.spec, keeps_ends=keeps_ends, keep_going=record.keep_going)
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(

@@ -16,9 +16,6 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.records import State
 
-SINCE_BUILD = 2
-"""Nodes with a lower `version.BUILD` do not support chains."""
-
 _FIRST_LENGTH = 8
 """The number of tasks after the first one, as long as the duration of the run's tasks is unknown."""
 

@@ -17,8 +17,8 @@ Invariants:
 7. The inputs of a task stay known as long as its result may be needed, if this result is on a node and may have to be
    made again.
 8. A mapped task may *follow* a mapped parent: it is split as soon as an instance of this parent has selected it, and
-   each of its instances has the parent's instance with the same number as its parent. Whether a task may be split so
-   early is the owner's choice (`is_streaming`); whether it was, is in the log.
+   each of its instances has the parent's instance with the same number as its parent. Whether it does is in the log:
+   in those of format 1, it never does.
 9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows.
 10. A failure that the run goes on with (`failures.py`) *blocks* the tasks behind it: they are stopped without an
     attempt. Of a map with `skip_failed`, and of the maps that follow it, successors get the other instances' results.
@@ -95,12 +95,9 @@ def merge_steps(steps: Sequence[Step]) -> Step:
 class DagRun(TaskGraph):
     """The state of one dag run.
     `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more.
-    `is_streaming`: whether mapped tasks follow each other, and leave large rows on their nodes.
     `keep_going`: whether the run goes on after failures."""
 
-    def __init__(
-        self, spec: DagSpec, *, keeps_ends: bool = True, is_streaming: bool = True, keep_going: bool = False
-    ) -> None:
+    def __init__(self, spec: DagSpec, *, keeps_ends: bool = True, keep_going: bool = False) -> None:
         given = Tasks.of(spec.tasks)
         count, kinds = len(given), given.kinds()
         self._keep_going = keep_going
@@ -108,8 +105,7 @@ class DagRun(TaskGraph):
         self._cleanups = {task: None for task in range(count * has_cleanups) if given.shapes[task].always}
         """The tasks with `always` that have not ended."""
         self._is_tolerant = keep_going or has_cleanups or any(shape.skip_failed for shape in kinds)
-        # With tolerated failures, what is blocked would otherwise depend on the owner.
-        super().__init__(spec, given, kinds, is_streaming=is_streaming or self._is_tolerant)
+        super().__init__(spec, given, kinds)
         self.missing = Failures()
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
@@ -206,12 +202,6 @@ class DagRun(TaskGraph):
             if all([each[task] for task in tasks].count(each[tasks[0]]) == len(tasks) for each in columns):
                 return [tasks[start : start + size] for start in range(0, len(tasks), size)]
         return packs(tasks, self.kind, size)
-
-    def streams(self, task: int) -> bool:
-        """Whether the job of a task names the elements of a list instead of containing them."""
-        if task in self._mapped:
-            return self._mapped[task] in self._followed or self._mapped[task] in self._large_rows
-        return bool(self.followed(task))
 
     def awaited(self, task: int, most: int) -> list[int]:
         """The tasks that must end before this one can start; nothing if it has more than `most` parents. For a
@@ -569,7 +559,7 @@ class DagRun(TaskGraph):
         released = [] if mapped == task else [*self._children[task]]
         if not self._pending_instances.get(mapped):
             released += self._successors(mapped)
-        elif mapped != task and self.is_streaming and task not in self.missing.causes:
+        elif mapped != task and task not in self.missing.causes:
             followers = self._new_followers(mapped, limit)
             self._opened.update({(mapped, child): None for child in followers})
             released += followers

@@ -32,13 +32,12 @@ class TaskGraph:
     """Tasks are identified by their index in the dag; instances have higher numbers. `given` are the tasks of the dag,
     and `kinds` their different shapes."""
 
-    def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec], *, is_streaming: bool) -> None:
+    def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec]) -> None:
         self.tasks = given
         if any(shape.splits is not None for shape in kinds):
             self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
-        self.is_streaming = is_streaming
         parents: dict[int, list[tuple[int, str | None]]] = {}
         children: dict[int, list[int]] = {}
         for edge in spec.edges:
@@ -106,7 +105,7 @@ class TaskGraph:
         """The parents whose instances a mapped task follows, or will follow if it is split now."""
         if task in self._instances:
             return self._followed.get(task, ())
-        return self._to_follow(task) if self.is_streaming else ()
+        return self._to_follow(task)
 
     def _to_follow(self, task: int) -> list[int]:
         names = self.tasks.shapes[task].follows

@@ -22,9 +22,6 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import FolderWatch, RunRecord, State, WatchStatus
 
-SINCE_BUILD = 6
-"""Nodes with a lower `version.BUILD` watch no folders."""
-
 EXISTING = "watch/existing"
 """The key of the blob with the run ids, as lines, of the files that were there before the watch and get no run."""
 
@@ -101,7 +98,7 @@ def watcher_of(record: RunRecord, alive: Sequence[Member]) -> NodeId | None:
     added. None: there is no such node, or this is no active watch."""
     if (watch := watch_of(record)) is None or record.state is not State.COMPLETED:
         return None
-    able = [each for each in alive if record.queue in each.queues and each.build >= SINCE_BUILD and each.may_own]
+    able = [each for each in alive if record.queue in each.queues and each.may_own]
     near = [each for each in able if each.host == watch.host]
     return owner_of(record.run, [each.id for each in near or able]) if able else None
 

@@ -37,12 +37,11 @@ from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system.time_limit import results_within
-from meshflow.version import __version__
+from meshflow.version import OLDEST_BUILD, __version__
 from meshflow.views.nodes import NodeReport, Problem, find_problems, replication_in
 
 T = TypeVar("T")
 
-_INSPECTOR_BUILD = 8
 _PEER_COUNT = 16
 """The most targets of one inspector, besides the replicas."""
 _START_S = 15.0
@@ -191,10 +190,10 @@ class Checkup:
         self._statuses[site.id] = status
         site.member, site.version, site.unchecked = status.member, status.version, ""
         site.clock = (status.wall_at - time.time(), status.wall_at - sent_at) if status.wall_at else None
-        if status.member.build >= _INSPECTOR_BUILD:
-            self._exchanges[site.id] = link.exchange
+        if status.member.is_outdated:
+            site.unchecked = "it is too old"
         else:
-            site.unchecked = f"MeshFlow {status.version} cannot check its host; only its own port was tried"
+            self._exchanges[site.id] = link.exchange
         return None
 
     def _read_store(self, mesh: Mesh) -> list[Use]:
@@ -221,7 +220,7 @@ class Checkup:
         if "store_down" in problems:  # It says in plain words why the nodes have errors.
             problems["store_error"] = problems["store_down"]
         remedy = "start a node on the host of the store, or its MongoDB, and let all nodes reach it"
-        codes = [code for code in ("several_stores", "store_error") if code in problems]
+        codes = [code for code in ("outdated_nodes", "several_stores", "store_error") if code in problems]
         found = [Finding(code, problems[code].text, problems[code].fix or remedy) for code in codes]
         replication = replication_in(reports)
         for host, reason in replication.unable if replication and not replication.may_lose_host else ():
@@ -265,7 +264,7 @@ class Checkup:
             remedy = f"meshflow up {host} --install, or name its Python with --python"
             found = find_environment(session, mesh, self._python)
             site.version, site.unchecked = found["meshflow"], f"MeshFlow {found['meshflow']} cannot check its host"
-            if found["build"] >= _INSPECTOR_BUILD:
+            if found["build"] >= OLDEST_BUILD:
                 session.call(relay.start, [found["python"], "-P", "-c", inspectors.START])
                 self._exchanges[site.id], site.unchecked = lambda line: session.call(relay.exchange, line, _PREFIX), ""
         except SshError as problem:

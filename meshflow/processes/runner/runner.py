@@ -33,7 +33,7 @@ import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
-from meshflow.errors import MeshflowError, StopTask, UsageError
+from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.datastore import DataStoreDocument
@@ -101,10 +101,6 @@ longer one finds what it has left."""
 
 _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
-
-_NEEDS_IGNORED = (
-    "the node that manages this run has version 0.1.0, which ignores what tasks need; upgrade it, and retry"
-)
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -435,8 +431,6 @@ class TaskRunner:
         if cached is not None:
             observer.end()
             return cached
-        if task._job_needs and not job.needs:
-            raise UsageError(_NEEDS_IGNORED)
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
         workflow_id, dag_name = self._workflow_id, self._dag_name

@@ -41,7 +41,6 @@ from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import plain_queue
-from meshflow.core.run.old_nodes import ignored_settings, is_old
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.models import job_needs
@@ -185,8 +184,7 @@ class ClientLoop:
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
         self._unmet: set[tuple[str, str]] = set()
-        self._has_old_nodes = self._has_earlier_nodes = False
-        self._warned_of_settings: set[str] = set()
+        self._has_earlier_nodes = False
         self._start(members)
 
     def _start(self, members: Sequence[Member]) -> None:
@@ -208,8 +206,6 @@ class ClientLoop:
             raise RuntimeError("no further calls are possible: the client is closed, or the program ends")
 
         def add() -> Sequence[Effect]:
-            if self._has_old_nodes:
-                self._warn_of_settings(calls[0].function.queue, code)
             if isinstance(calls[0], KeyedCall):
                 self._cache.add(calls, code)
             elif calls[0].inputs:
@@ -712,9 +708,8 @@ class ClientLoop:
             self._status_node = None
 
     def _update_members(self, members: Sequence[Member]) -> None:
-        alive = {member.id: member for member in members if member.status in (Status.ALIVE, Status.SUSPECT)}
+        alive = {each.id: each for each in members if each.status <= Status.SUSPECT and not each.is_outdated}
         self._members, self._by_id = list(alive.values()), alive
-        self._has_old_nodes = any(map(is_old, self._members))
         self._has_earlier_nodes = any(member.build < REFERENCES_BUILD for member in self._members)
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
@@ -756,14 +751,6 @@ class ClientLoop:
                 served or "there is none",
                 _about_guests(queue),
             )
-
-    def _warn_of_settings(self, queue: str, code: bytes) -> None:
-        from meshflow.sources.state.call_settings import settings_in  # Programs without calls do not need it.
-
-        warning = "" if queue in self._warned_of_settings else ignored_settings(queue, self._members)
-        if warning and settings_in(code):
-            self._warned_of_settings.add(queue)
-            _LOG.warning("%s", warning)
 
     def _warn_of_needs(self) -> None:
         """Say it once if calls wait that fit no node, or none beside the task that has made them."""

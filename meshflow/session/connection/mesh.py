@@ -7,6 +7,7 @@ Invariants:
    there but its store is busy, the client waits up to `_STORE_S`.
 3. Pushes that arrive while the client waits for an answer are kept, up to `_MAX_PUSH_COUNT`. Followers read missing
    ones from the store.
+4. A mesh with outdated nodes gets no work and no requests to its store. Its nodes can be listed and stopped.
 """
 
 import socket
@@ -21,7 +22,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
 from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
-from meshflow.protocol.member import Destination, Member, Status
+from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
@@ -63,6 +64,10 @@ class NoMesh(UsageError):
     def __init__(self, message: str = "", hint: str = "") -> None:
         self.hint = hint or self.hint
         super().__init__(message)
+
+
+class OutdatedNodes(UsageError):
+    """The mesh has nodes that are too old to work with this version."""
 
 
 class Link(Protocol):
@@ -138,6 +143,7 @@ class Mesh:
         self._link: Link | None = None
         self._address: Destination = ""
         self._number = 0
+        self._upgrade_steps = ""
         self._members: dict[NodeId, Member] = {}
         self._names: dict[str, str] = {}
         self._looked_up: dict[NodeId, None] = {}
@@ -168,6 +174,16 @@ class Mesh:
         if self._tunnel is not None and self._owns_tunnel:
             self._tunnel.close()
 
+    def check_versions(self) -> None:
+        """Raises:
+        NoMesh: no node answers.
+        OutdatedNodes: see invariant 4.
+        """
+        self._current()
+        if self._upgrade_steps:
+            self.close()  # The next request looks again.
+            raise OutdatedNodes(self._upgrade_steps)
+
     def check_calls(self) -> None:
         """Raises:
         UsageError: no plain calls are made through this connection.
@@ -186,7 +202,7 @@ class Mesh:
             NoMesh: no node answers.
         """
         assert self._start_loop is not None, "this mesh was made without"
-        self._current()
+        self.check_versions()
         return self._start_loop(self.living(), max_out, self._names)
 
     def clone(self) -> "Mesh":
@@ -261,7 +277,7 @@ class Mesh:
             NoMesh: no node answers.
             StoreUnavailable: nodes answer, and say that their store does not.
         """
-        self._current()
+        self.check_versions()
         self._store_deadline, self._has_node = self.now() + _STORE_S, False
         try:
             return through_election(lambda: self._perform_once(requests), self.now, self.sleep)
@@ -513,6 +529,7 @@ class Mesh:
 
     def _update_members(self, status: NodeStatus) -> None:
         self._members.update((member.id, member) for member in (*status.members, status.member))
+        self._upgrade_steps = upgrade_steps(status.members)
         self._names |= status.names | {member.id: member.name for member in self._members.values()}
 
     def _next_number(self) -> int:

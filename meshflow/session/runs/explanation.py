@@ -26,7 +26,6 @@ from meshflow.core.reasons import (
     within_limits,
 )
 from meshflow.core.run.counts import state_of
-from meshflow.core.run.old_nodes import is_old
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
 from meshflow.protocol.records import State
@@ -286,5 +285,5 @@ def _node(report: NodeReport) -> Node:
     held = status.owned if status is not None and status.is_behind else ()
     names = {attempt: name for attempt, name, _ in status.running} if status and status.booked else {}
     booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
-    has = member.resources, (*booked,), is_old(member), member.is_guest, member.pools
+    has = member.resources, (*booked,), member.is_guest, member.pools
     return Node(member.name, member.queues, member.slots, running, member.is_draining, held, *has)

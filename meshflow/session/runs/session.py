@@ -143,7 +143,6 @@ class Session:
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import for_nodes, save_data
         from meshflow.session.runs.start_times import start_of
-        from meshflow.session.runs.upgrade_check import check_nodes
 
         if id is not None and not (isinstance(id, str) and id.strip()):
             raise UsageError(
@@ -156,7 +155,6 @@ class Session:
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
             return earlier
-        check_nodes(record, submission, self.mesh)
         save_code(self, submission)
         save_data(self.mesh, run, submission.data)
         with run_id_in_errors(record.run):
