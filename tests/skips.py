@@ -32,6 +32,7 @@ REMEDIES = {
     "fish": "apt install fish",
     "history": "git fetch --unshallow, in a clone of the repository",
     "large libraries": "make libraries",
+    "micromamba": "install micromamba from conda-forge",
     "mongod": "install mongodb from conda-forge, or set MESHFLOW_TEST_MONGODB_URI",
     "namespaces": "run as root, after apt install iproute2 nftables",
     "nft": "apt install nftables",

@@ -17,6 +17,7 @@ node:
   memory: ''                # 60GB: memory for tasks; empty: nine tenths of what other nodes of the host have left
   gpus: null                # number of devices for tasks; null: all that other nodes of the host have left
   offers: []                # named resources of this host, for the option `needs` of tasks: [detector=1]
+  environments: ''          # folder in which declared environments are made; empty: ~/.cache/meshflow/environments
 
 mesh:
   name: default             # nodes on one host find each other by this name

@@ -72,6 +72,8 @@ class NodeSettings(Struct):
     """The number of devices for tasks; None: all that other nodes of the host have not taken."""
     offers: Offers = Offers(())
     """The named resources of this host."""
+    environments: Annotated[str, _Rule(is_path=True)] = ""
+    """The folder in which declared environments are made; empty: `meshflow/environments` in the user's cache."""
 
 
 class MeshSettings(Struct):

@@ -14,11 +14,13 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import zipfile
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from meshflow.environments.installer import Installer
 from meshflow.network.remote_host import run
 
 if TYPE_CHECKING:
@@ -51,7 +53,6 @@ else:
 print("\\n" + json.dumps(found))
 """
 _DESCRIBE_S = 120.0
-_ERROR_LINES = 3
 
 
 def canonical_name(name: str) -> str:
@@ -106,52 +107,23 @@ def install(folder: str, base: str, version: str, requirements: list[str], archi
     Raises:
         RuntimeError: no environment can be made, or nothing can be installed.
     """
-    python = python_in(folder)
-    installer = [*_create(Path(python).parents[1], base, version), "--quiet", "--no-deps"]
-    _check(f"{requirements[0]} cannot be installed", [*installer, requirements[0]])
-    _install_what_can_be(installer, requirements[1:])
-    packages = Path(python).parents[1] / "lib" / f"python{version}" / "site-packages"
-    zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(packages)
-    command = Path(python).with_name("meshflow")
-    command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m meshflow "$@"\n')
-    command.chmod(0o700)
-
-
-def _create(target: Path, base: str, version: str) -> list[str]:
-    """Returns the command that installs into the new environment: that of uv if the host has it, or else pip's."""
-    shutil.rmtree(target, ignore_errors=True)
-    python = str(target / "bin" / "python")
     described = filter(None, map(describe, [base] if base else [f"python{version}", sys.executable, "python3"]))
     fitting = next((each["python"] for each in described if each["version"] == version), "")
     if base and not fitting:
         raise RuntimeError(f"{base} is no Python {version}")
-    uv = shutil.which("uv") or shutil.which("uv", path=os.path.expanduser("~/.local/bin"))
-    if not uv and fitting:
-        _check("no environment can be made; install uv or python3-venv there", [fitting, "-m", "venv", str(target)])
-        return [python, "-m", "pip", "install", "--no-cache-dir", "--no-compile", "--disable-pip-version-check"]
-    if not uv:
-        raise RuntimeError(f"it has no Python {version}; install one, or uv, which downloads it")
-    tool = ["env", f"UV_PYTHON_INSTALL_DIR={target.with_name('python')}", uv, "--no-cache"]
-    _check(f"uv can make no environment of Python {version}", [*tool, "venv", "-p", fitting or version, str(target)])
-    return [*tool, "pip", "install", "--python", python]
-
-
-def _install_what_can_be(installer: list[str], requirements: list[str]) -> None:
-    """An installer refuses all if one is not in the index, as many packages of conda are not."""
-    if not requirements or not run([*installer, *requirements])[0]:
-        return
-    if len(requirements) == 1:  # Another release of the same minor version is better than none.
-        minor = re.match(r".*==\d+\.\d+\.", requirements[0])
-        if minor:
-            run([*installer, f"{minor[0]}*"])
-    else:
-        half = len(requirements) // 2
-        _install_what_can_be(installer, requirements[:half])
-        _install_what_can_be(installer, requirements[half:])
-
-
-def _check(problem: str, command: list[str]) -> None:
-    code, output, errors = run(command)
-    if code:
-        lines = [line.strip() for line in (errors or output).splitlines() if line.strip()]
-        raise RuntimeError(f"{problem}: {' '.join(lines[-_ERROR_LINES:])}")
+    os.makedirs(folder, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=folder) as cache:
+        installer = Installer(Path(folder), Path(cache))
+        shutil.rmtree(installer.prefix, ignore_errors=True)
+        installer.create(fitting, version)
+        installer.install(requirements[:1])
+        missing = installer.install_available(requirements[1:])
+        # Another release of the same minor version is better than none.
+        minors = (re.match(r".*==\d+\.\d+\.", each) for each in missing)
+        installer.install_available([f"{each[0]}*" for each in minors if each])
+    python = installer.python
+    packages = installer.prefix / "lib" / f"python{version}" / "site-packages"
+    zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(packages)
+    command = Path(python).with_name("meshflow")
+    command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m meshflow "$@"\n')
+    command.chmod(0o700)

@@ -18,6 +18,7 @@ from typing import TypeVar
 from urllib.parse import quote, unquote
 
 from meshflow.config.config import Config, store_url
+from meshflow.environments.packages import requirements
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
@@ -172,7 +173,7 @@ def planned_commands(config: Config, request: Request) -> list[str]:
         folder = f"STATE-FOLDER/up/nodes/{quote(host, safe='')}"
         python = environment.python_in(folder) if request.installs else request.python or sys.executable
         if request.installs:
-            install = ["uv", "pip", "install", "--python", python, "--no-deps", *packages.requirements()]
+            install = ["uv", "pip", "install", "--python", python, "--no-deps", *requirements()]
             commands.append(shlex.join(["ssh", host, shlex.join(install)]))
         places = ["--bind", "ADDRESS-THERE", "--join", seeds[0] if seeds else "ADDRESS-HERE:PORT"]
         command = _node_command(python, mesh, request, host, places, folder)
@@ -283,12 +284,10 @@ class _Host:
         return self._session.call(node_process.start, self._folder, self._mesh, command, variables, keys, note)
 
     def _install(self) -> str:
-        requirements = packages.requirements()
-        self._notify(f"{self._name}: installing MeshFlow and {len(requirements)} packages")
+        pins = requirements()
+        self._notify(f"{self._name}: installing MeshFlow and {len(pins)} packages")
         self._session.call(node_process.create, self._folder)
-        self._session.call(
-            environment.install, self._folder, self._request.python, PYTHON, requirements, packages.archive()
-        )
+        self._session.call(environment.install, self._folder, self._request.python, PYTHON, pins, packages.archive())
         return self._check(environment.python_in(self._folder))
 
     def _await_member(self, address: str, local: LocalNode) -> Member:

@@ -2,51 +2,15 @@
 
 import base64
 import io
-import json
 import zipfile
 from collections.abc import Mapping
 from functools import cache
-from importlib.metadata import Distribution, distributions
 from pathlib import Path
 
-from meshflow.machines.environment import canonical_name
+from meshflow.environments.packages import installed, public
 
 _PACKAGE = Path(__file__).parents[1]
-_FIRST = "cloudpickle"
-"""MeshFlow needs it, and it is small. If it cannot be installed, nothing can."""
 _LISTED = 5
-
-
-@cache
-def _installed() -> dict[str, Distribution]:
-    """By name, without installers, and without MeshFlow itself. Runs bring the code of editable packages along."""
-    named = {canonical_name(each.name): each for each in reversed([*distributions()]) if "Name" in each.metadata}
-    return {
-        name: each
-        for name, each in sorted(named.items(), key=lambda pair: (pair[0] != _FIRST, pair[0]))
-        if name not in ("pip", "uv") and not _is_meshflow(each) and not _origin(each).get("editable")
-    }
-
-
-def _is_meshflow(distribution: Distribution) -> bool:
-    return any(each.value == "meshflow.cli:main" for each in distribution.entry_points)
-
-
-def _origin(distribution: Distribution) -> dict[str, object]:
-    """Not empty if it was installed from a file, a folder or a repository. conda notes the folder of its build."""
-    origin = json.loads(distribution.read_text("direct_url.json") or "{}")
-    is_conda = (distribution.read_text("INSTALLER") or "").strip() == "conda"
-    return {} if is_conda else origin | origin.get("dir_info", {})
-
-
-def requirements() -> list[str]:
-    """The packages that came from an index, with their versions. Under the names of the others, an index may have
-    the code of strangers."""
-    return [f"{name}=={_public(each.version)}" for name, each in _installed().items() if not _origin(each)]
-
-
-def _public(version: str) -> str:
-    return version.partition("+")[0]
 
 
 @cache
@@ -62,7 +26,7 @@ def archive() -> str:
 
 def versions() -> dict[str, str]:
     """The version of each package, except those that come with an environment."""
-    return {name: each.version for name, each in _installed().items() if name not in ("setuptools", "wheel")}
+    return {name: each.version for name, each in installed().items() if name not in ("setuptools", "wheel")}
 
 
 def differences(here: Mapping[str, str], there: Mapping[str, str]) -> list[str]:
@@ -71,7 +35,7 @@ def differences(here: Mapping[str, str], there: Mapping[str, str]) -> list[str]:
     other = [
         f"{name} {there[name]} (here {version})"
         for name, version in here.items()
-        if _public(there.get(name, version)) != _public(version)
+        if public(there.get(name, version)) != public(version)
     ]
     kinds = (("lacks packages that are here", missing), ("has other versions", other))
     return [f"{text}: {_listed(names)}" for text, names in kinds if names]

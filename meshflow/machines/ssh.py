@@ -4,6 +4,7 @@ import sys
 import threading
 from urllib.parse import quote
 
+from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process
 from meshflow.network.ssh import SshSession
@@ -15,7 +16,7 @@ _logins = threading.Semaphore(10)
 def open_session(host: str, python: str = "") -> SshSession:
     """A session that can call `environment` and `node_process`. Raises as `SshSession`."""
     with _logins:
-        return SshSession(host, (environment, node_process), (python, sys.executable))
+        return SshSession(host, (installer, environment, node_process), (python, sys.executable))
 
 
 def folder_on(session: SshSession, mesh: str) -> str:

@@ -19,6 +19,7 @@ from click.testing import CliRunner, Result
 
 from meshflow.cli.app import cli
 from meshflow.config.settings import Settings
+from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.machines import environment, node_process, packages
 from meshflow.machines.job_script import write_addresses
@@ -49,14 +50,16 @@ def meshflow(*words: str) -> Result:
     return CliRunner().invoke(cli, words)
 
 
-@pytest.mark.parametrize("module", [remote_host, relay, environment, node_process])
+@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process])
 def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(module), feature_version=(3, 7))
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
     imported |= {name.name for node in ast.walk(tree) if isinstance(node, ast.Import) for name in node.names}
     assert "__future__" in imported
     assert {name for name in imported if name.partition(".")[0] not in sys.stdlib_module_names} <= {
-        remote_host.__name__
+        remote_host.__name__,
+        installer.__name__,
+        "uv",  # if the host has it
     }
 
 
@@ -152,13 +155,13 @@ def test_differences_of_packages_are_named() -> None:
 
 def test_only_packages_of_an_index_or_of_conda_are_requested(home: Path) -> None:
     built = {"url": "file:///build", "dir_info": {}}
-    for name, installer, origin in (("Of_Conda", "conda", built), ("private", "pip", built), ("plain", "pip", None)):
+    for name, tool, origin in (("Of_Conda", "conda", built), ("private", "pip", built), ("plain", "pip", None)):
         (folder := home / f"{name}-1.dist-info").mkdir()
         (folder / "METADATA").write_text(f"Name: {name}\nVersion: 1+local\n")
-        (folder / "INSTALLER").write_text(f"{installer}\n")
+        (folder / "INSTALLER").write_text(f"{tool}\n")
         if origin:
             (folder / "direct_url.json").write_text(json.dumps(origin))
-    program = "from meshflow.machines.packages import requirements; print(*requirements())"
+    program = "from meshflow.environments.packages import requirements; print(*requirements())"
     first, *others = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert first.startswith("cloudpickle==")
     assert {"of-conda==1", "plain==1"} <= {*others}
@@ -323,16 +326,3 @@ def test_the_log_of_a_node_cannot_control_the_terminal(monkeypatch: pytest.Monke
     Path("python").write_text("#!/bin/sh\nprintf 'no \\033]0;title\\007module\\b'\n")
     Path("python").chmod(0o700)
     assert meshflow("up", "--bind", "127.0.0.1").stderr.strip().isprintable()
-
-
-def test_a_version_that_the_index_lacks_is_replaced_by_one_of_its_minor_version(monkeypatch):
-    installed = []
-
-    def run(command):
-        is_there = not {"numpy==2.5.4", "absent==1"} & {*command}
-        installed.extend(command * is_there)
-        return int(not is_there), "", ""
-
-    monkeypatch.setattr(environment, "run", run)
-    environment._install_what_can_be([], ["absent==1", "numpy==2.5.4", "zope.interface==7.1.0"])
-    assert installed == ["numpy==2.5.*", "zope.interface==7.1.0"]

@@ -1,0 +1,164 @@
+"""Makes environments from their locks, in a root that many hosts may share.
+
+    ROOT/meshflow-builds/HOST-PID-RANDOM/   a build: `environment/`, `built.json`, and `used-HOST` for each last use
+    ROOT/DIGEST                             a link to it, made when it is complete
+
+Invariants:
+1. The first link wins, and a build without a link is never used. So nothing is locked on a shared disk.
+2. Each build has its own package cache on the local disk, which ends with it. Cleaners of temporary files would damage
+   one that stays.
+"""
+
+import fcntl
+import json
+import os
+import secrets
+import socket
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from meshflow.environments import upkeep
+from meshflow.environments.activation import activated, activation
+from meshflow.environments.installer import Installer
+from meshflow.environments.places import PLATFORM, digest_of, folder_digest, is_environment, python_problem
+from meshflow.errors import UsageError
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.passwords import HIDDEN, hide_passwords
+from meshflow.protocol.environment import CONDA, FOLDER, PIP_SECTION, Environment
+from meshflow.protocol.structs import Struct, msgspec
+from meshflow.system.durable_files import replace_file
+
+Log = Callable[[str], None]
+
+
+class Built(Struct):
+    """An environment that exists on this host."""
+
+    name: str
+    prefix: str
+    python: str
+    """Empty: it has none."""
+    variables: dict[str, str]
+    """What its activation sets; see `activated`."""
+
+    def activated(self, base: Mapping[str, str]) -> dict[str, str]:
+        """The variables `base`, with this environment activated."""
+        return activated(self.variables, base)
+
+    def to_json(self) -> str:
+        """One line for `from_json`."""
+        return json.dumps(msgspec.structs.asdict(self))  # type: ignore[arg-type]
+
+    @staticmethod
+    def from_json(text: str | bytes) -> "Built":
+        """Raises ValueError."""
+        return Built(**json.loads(text))
+
+
+def make_command(environment: Environment, root: Path) -> tuple[list[str], bytes]:
+    """The command and the standard input of a process that calls `make`. It writes the output of the installers to
+    stderr, and `Built.to_json` to stdout. If it fails, the last lines of stderr say why. SIGTERM stops it cleanly."""
+    encoded = json.dumps(msgspec.to_builtins(environment)).encode()
+    return [sys.executable, "-P", "-m", "meshflow.environments", str(root)], encoded
+
+
+def _links(environment: Environment, root: Path) -> list[Path]:
+    """The second is for a host that lacks the Python from which the first was made."""
+    name = environment.digest
+    if environment.kind == FOLDER:
+        folder = Path(environment.lock)
+        scripts = [*folder.glob("etc/conda/*/*"), *folder.glob("conda-meta/state")]
+        name = digest_of(name, environment.python, folder_digest(folder), [each.lstat().st_mtime for each in scripts])
+    return [root / name, root / f"{name}-{digest_of(os.path.realpath(sys.executable))}"]
+
+
+def find(environment: Environment, root: Path) -> Built | None:
+    """The environment, if it was made for this host. It then counts as used."""
+    for link in _links(environment, root) if environment.platform in ("", PLATFORM) else ():
+        with suppress(OSError, ValueError):
+            built = Built.from_json((link / upkeep.BUILT).read_bytes())
+            if os.path.exists(built.python or built.prefix):
+                upkeep.mark_used(link)
+                return built
+    return None
+
+
+def _print(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+def make(environment: Environment, root: Path, log: Log = _print) -> Built:
+    """As `find`, but makes what is missing. `log` gets the output of the installers.
+
+    Raises:
+        UsageError: it cannot be made. Nothing of it is left.
+    """
+    try:
+        return find(environment, root) or _make(environment, root.absolute(), lambda line: log(hide_passwords(line)))
+    except (OSError, RuntimeError, ValueError) as problem:
+        text = f"the environment {environment.name!r} cannot be made on {socket.gethostname()}: {problem}"
+        if HIDDEN in environment.lock:
+            text += "\nPasswords are not sent to nodes; put them into ~/.netrc there, or write ${VARIABLE} in the file."
+        raise UsageError(hide_passwords(text)) from None
+
+
+def _make(environment: Environment, root: Path, log: Log) -> Built:
+    if environment.platform not in ("", PLATFORM):
+        raise UsageError(f"its lock is for {environment.platform}, and this is {PLATFORM}; submit from such a host")
+    with (upkeep.local_folder().ready() / f"{digest_of(str(root), environment.digest)}.lock").open("w") as turn:
+        fcntl.flock(turn, fcntl.LOCK_EX)
+        if built := find(environment, root):
+            return built
+        upkeep.remove_unfinished(root)
+        folder = root / upkeep.BUILDS / f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        try:
+            folder.mkdir(parents=True)
+            replace_file(folder / upkeep.BUILT, _build(environment, folder, log).to_json().encode())
+            (folder / upkeep.BUILT).chmod(0o644)
+            for link in _links(environment, root):
+                with suppress(FileExistsError):
+                    link.symlink_to(folder.relative_to(root))
+                if built := find(environment, root):
+                    return built
+            raise UsageError(f"its build is damaged; remove {link}")
+        finally:
+            upkeep.finish(folder)
+
+
+def _build(environment: Environment, folder: Path, log: Log) -> Built:
+    if environment.kind == FOLDER:
+        prefix = Path(environment.lock)
+        if not is_environment(prefix):
+            raise UsageError(f"this host has no environment in {prefix}; make it there, or name a file instead")
+        if environment.digest not in (folder_digest(prefix), digest_of(str(prefix))):
+            log(f"warning: {prefix} has other packages than it had where this work was submitted")
+    else:
+        log(f"making the environment {environment.name} in {folder}")
+        installer = Installer(folder, upkeep.local_folder().path / folder.name, log)
+        _install(environment, installer, log)
+        prefix = installer.prefix
+    if problem := python_problem(prefix, environment.python):
+        raise UsageError(problem)
+    python = prefix / "bin" / "python"
+    variables = activation(prefix, dict(environment.variables))
+    return Built(environment.name, str(prefix), str(python) if python.exists() else "", variables)
+
+
+def _install(environment: Environment, installer: Installer, log: Log) -> None:
+    text = environment.lock.replace(f"//{HIDDEN}@", "//").replace(f"/t/{HIDDEN}/", "/")
+    if environment.kind == CONDA:
+        from meshflow.environments.solver import create_conda
+
+        addresses, _, text = text.partition(PIP_SECTION)
+        create_conda(installer, addresses.splitlines())
+    else:
+        installer.create(os.path.realpath(sys.executable) if environment.python == PYTHON else "", environment.python)
+    lines = text.splitlines()
+    if environment.skips_missing:
+        installer.install(lines[:1])
+        if missing := installer.install_available(lines[1:]):
+            log(f"warning: these packages cannot be installed, and are left out: {', '.join(missing)}")
+    elif lines:
+        installer.install(lines)
