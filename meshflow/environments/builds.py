@@ -66,7 +66,7 @@ def make_command(environment: Environment, root: Path) -> tuple[list[str], bytes
 
 def _links(environment: Environment, root: Path) -> list[Path]:
     """The second is for a host that lacks the Python from which the first was made."""
-    name = environment.digest
+    name = environment.digest if environment.platform else f"{environment.digest}-{PLATFORM}"
     if environment.kind == FOLDER:
         folder = Path(environment.lock)
         scripts = [*folder.glob("etc/conda/*/*"), *folder.glob("conda-meta/state")]
@@ -121,6 +121,9 @@ def _make(environment: Environment, root: Path, log: Log) -> Built:
                 with suppress(FileExistsError):
                     link.symlink_to(folder.relative_to(root))
                 if built := find(environment, root):
+                    # A host that cannot build, for lack of a network, must keep what it has.
+                    for each in upkeep.unused(root, upkeep.UNUSED_S) if environment.kind != FOLDER else ():
+                        upkeep.remove(each)
                     return built
             raise UsageError(f"its build is damaged; remove {link}")
         finally:

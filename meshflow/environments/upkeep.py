@@ -9,8 +9,10 @@ import os
 import shutil
 import socket
 import tempfile
+import threading
 import time
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from meshflow.network.private import PrivateFolder
@@ -77,6 +79,19 @@ def kept(root: Path) -> list[Kept]:
     return sorted(found, key=lambda each: -each.used_at)
 
 
+@cache
+def keep_renewing(root: Path) -> None:
+    """From now on, let other hosts see which builds this host uses. A thread does it, because the disk may hang."""
+
+    def renew() -> None:
+        while True:
+            time.sleep(RENEW_S)
+            with suppress(OSError):
+                kept(root)
+
+    threading.Thread(target=renew, name="meshflow-environments", daemon=True).start()
+
+
 def _process_texts() -> list[bytes]:
     texts = []
     for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
@@ -91,8 +106,10 @@ def unused(root: Path, age_s: float) -> list[Kept]:
 
 
 def remove(build: Kept) -> None:
-    """The link goes first, so that nobody finds a part of it."""
-    with suppress(FileNotFoundError):
+    """Unless it was used since it was listed. The link goes first, so that nobody finds a part of it."""
+    with suppress(OSError):
+        if any(mark.stat().st_mtime > build.used_at for mark in build.link.glob("used-*")):
+            return
         folder = build.link.parent / build.link.readlink()
         build.link.unlink()
         finish(folder)
@@ -109,8 +126,9 @@ def finish(folder: Path) -> None:
 def remove_unfinished(root: Path) -> None:
     """Remove what killed processes have left, and links whose builds were deleted."""
     for link in _links(root):
-        if not link.exists():
-            link.unlink(missing_ok=True)
+        with suppress(OSError):
+            if not link.exists():
+                link.unlink()
     for folder in root.glob(f"{BUILDS}/*-*-*"):
         host, pid, _ = folder.name.rsplit("-", 2)
         with suppress(OSError, ValueError):

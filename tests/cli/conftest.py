@@ -30,7 +30,7 @@ def run(mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
     import os
 
     for name in os.environ:
-        if name.startswith(("MESHFLOW_", "LIGHTFLOW_")):
+        if name.startswith(("MESHFLOW_", "LIGHTFLOW_", "XDG_CACHE_HOME")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("meshflow.session.connection.connect.open_mesh", open_fake)

@@ -202,6 +202,13 @@ def test_conda_environments_are_activated(project: Path, root: Path) -> None:
     assert output(make(lock(built.prefix, "", runs_functions=False), root), "tool") == f"/own {built.prefix}/tool"
 
 
+def test_a_build_removes_what_was_long_unused(project: Path, root: Path) -> None:
+    old, recent = make(tiny(project, "1.0"), root), make(tiny(project, "2.0"), root)
+    os.utime(next(Path(old.prefix).parent.glob("used-*")), (0, 0))
+    make(tiny(project, "3.0"), root)
+    assert [os.path.exists(each.prefix) for each in (old, recent)] == [False, True]
+
+
 def test_what_is_in_use_is_not_unused(project: Path, root: Path) -> None:
     built = make(tiny(project), root)
     (kept,) = upkeep.unused(root, 0)
@@ -213,6 +220,8 @@ def test_what_is_in_use_is_not_unused(project: Path, root: Path) -> None:
     assert not upkeep.unused(root, 0)
     for mark in kept.link.glob("used-*"):
         os.utime(mark, (0, time.time() - upkeep.UNUSED_S - 1))
-    assert upkeep.unused(root, upkeep.UNUSED_S)
+    (listed,) = upkeep.unused(root, upkeep.UNUSED_S)
     find(tiny(project), root)
+    upkeep.remove(listed)
     assert not upkeep.unused(root, upkeep.UNUSED_S)
+    assert os.path.exists(built.python)

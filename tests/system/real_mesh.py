@@ -95,6 +95,7 @@ class RealMesh:
             **kept,
             "PYTHONPATH": str(PACKAGE),
             "HOME": str(folder / "home"),
+            "XDG_CACHE_HOME": str(folder / "home" / ".cache"),
             "XDG_CONFIG_HOME": str(folder / "home" / ".config"),
             "MESHFLOW_RUNTIME_DIR": str(folder / "run"),
             "MESHFLOW_STATE_DIR": str(folder / "state"),

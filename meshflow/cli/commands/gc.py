@@ -63,6 +63,8 @@ def gc(
     removed. Open runs are never removed. The command also removes data that belong to no run, if an earlier gc has
     found them at least a day before, and results of cache=True that were not used for 15 to 30 days.
 
+    It removes the environments of this host that were not used for 30 days, or for the time of --older-than.
+
     With --results, the options apply to saved results of flows: the name of the flow, and the last time of saving.
 
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
@@ -82,14 +84,17 @@ def gc(
     rule = Rule(ended_before, keep, workflow, states, output_only)
     lists_runs = dry_run or output == "json"
     removed: list[RunRecord] = []
-    with connect_store(load_config()) as (perform, node_name):
+    config = load_config()
+    age_s = None if workflow is not None or states or output_only else older_than
+    environments = _remove_environments(config.settings.node.environments, age_s, output, is_dry=dry_run)
+    with connect_store(config) as (perform, node_name):
         on_removed = removed.extend if lists_runs else lambda _: None
         cleaning = clean(perform, [rule], now, on_removed, is_dry=dry_run, clears_cache=cache)
     if output == "json":
         runs = [run_document(record, node_name) for record in removed]
         counts = {"run_count": cleaning.run_count, "row_count": cleaning.row_count, "size_bytes": cleaning.size_bytes}
         flags = {"is_dry_run": dry_run, "is_output_only": output_only}
-        print_json(document("cleaning", None, **flags, **counts, runs=listing("runs", runs)))
+        print_json(document("cleaning", None, **flags, **counts, runs=listing("runs", runs), environments=environments))
         return
     for record in removed:
         echo(f"{record.run}  {record.name}  {record.state.value}")
@@ -99,6 +104,21 @@ def gc(
         hint(f"would remove {runs_text}")
     else:
         echo(f"removed {runs_text}: {cleaning.row_count} rows, {size(cleaning.size_bytes)}")
+
+
+def _remove_environments(setting: str, age_s: float | None, output: str, *, is_dry: bool) -> list[str]:
+    from meshflow.environments import places, upkeep
+
+    root = places.root_of(setting)
+    unused = upkeep.unused(root, upkeep.UNUSED_S if age_s is None else age_s)
+    for each in unused:
+        if output != "json":
+            echo(f"{'would remove' if is_dry else 'removing'} the environment {each.name}: {size(each.size_bytes())}")
+        if not is_dry:
+            upkeep.remove(each)
+    if not is_dry:
+        upkeep.remove_unfinished(root)
+    return [each.name for each in unused]
 
 
 def _remove_results(flow: str | None, older_than: float | None, keep: int | None, output: str, *, is_dry: bool) -> None:
