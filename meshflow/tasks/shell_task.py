@@ -65,7 +65,8 @@ class ShellTask(CommandStep):
             arg: The key in the data for the standard output of the commands, as one text without the newlines at its
                 end; None: the output is not passed on.
             env: Environment variables. They take precedence over those of the executor, and these over inherited ones.
-            inherit: The names of the variables that commands get from the environment of the node.
+            inherit: The names of the variables that commands get from the environment of the node, besides `PATH`,
+                `HOME`, `LANG` and `TMPDIR`.
             cwd: The working directory; None: that of the node. A task with files always has a new one.
             executor: An executor of the kind `subprocess`; None: the default one.
             **options: The options of `Step`.
@@ -90,13 +91,12 @@ class ShellTask(CommandStep):
     @property
     def node_variables(self) -> list[str]:
         """The names of the inherited variables on which its result depends."""
-        names = () if self._inherit == INHERITED else self._inherit
-        return [name for name in names if name not in self._env and not is_of_host(name)]
+        return [name for name in self._inherit if name not in self._env and not is_of_host(name)]
 
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:
             observer.record_variable(name)
-        env = _variables_of_node((*THREAD_VARIABLES, *pinned_variables, *self._inherit)) | self._env
+        env = _variables_of_node((*THREAD_VARIABLES, *pinned_variables, *INHERITED, *self._inherit)) | self._env
         cwd = staged or self._cwd
         return nullcontext(partial(self._execute, None if cwd is None else os.fspath(cwd), env, stop))
 

@@ -236,6 +236,11 @@ def test_23_environment_combines_task_executor_and_allowed_node_variables(
     assert "SECRET=of the node" in said(run, ["env"], inherit=["PATH", "SECRET"]).splitlines()
 
 
+def test_inherit_adds_to_the_default_variables(run, monkeypatch):
+    monkeypatch.setenv("GAIN", "3")
+    assert {"GAIN=3", f"PATH={os.environ['PATH']}"} <= set(said(run, ["env"], inherit=["GAIN"]).splitlines())
+
+
 def test_command_inherits_node_thread_count_unless_overridden(run, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     assert "OMP_NUM_THREADS=3" in said(run, ["env"], inherit=["PATH"]).splitlines()
