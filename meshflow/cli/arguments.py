@@ -29,6 +29,12 @@ keep_going_option = click.option(
 )
 
 
+def placement_options(function: F) -> F:
+    """`[--here] [--pool NAME]`."""
+    here = click.option("--here", is_flag=True, help="Start the tasks in this folder, not in those of their nodes.")
+    return here(click.option("--pool", metavar="NAME", help="Run the tasks only in the jobs of this pool.")(function))
+
+
 def resource_options(function: F) -> F:
     """`[--memory SIZE] [--gpus N] [--offers NAME=N]`, for commands that start a node."""
     for decorate in (

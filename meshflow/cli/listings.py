@@ -50,7 +50,7 @@ def pool_table(reports: Sequence["PoolReport"]) -> None:
         [
             each.pool.name,
             each.state,
-            ",".join(each.pool.template.queues),
+            ",".join(each.pool.template.shared_queues(each.pool.name)),
             f"{len(each.jobs)}/{each.pool.max_jobs}",
             seconds(each.pool.template.time_s),
             each.pool.host,

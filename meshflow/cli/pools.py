@@ -140,7 +140,8 @@ def start_pool(
 def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str) -> "Pool":
     from meshflow.machines.pools import new_prefix
     from meshflow.network.folder import pool_folder, state_path
-    from meshflow.protocol.pools import Pace, Pool, pool_text
+    from meshflow.protocol.pools import Pace, Pool, own_queue, pool_text
+    from meshflow.protocol.structs import replace
 
     name = options["--name"][-1] if "--name" in options else "slurm" if request.is_slurm else "batch"
     if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,31}", name):
@@ -148,6 +149,7 @@ def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequ
     mesh, own = config.settings.mesh.name, config.settings.batch
     pace = Pace(own.wait_s, own.submit_s, own.poll_s, own.timeout_s, own.max_pending)
     folder, template = str(pool_folder(state_path(mesh, os.environ), name)), _template(config, request, options, python)
+    template = replace(template, queues=(*template.queues, *(own_queue(queue, name) for queue in template.queues)))
     pool = Pool(name, new_prefix(name), mesh, socket.gethostname(), folder, request.max_jobs, template, pace)
     try:
         pool_text(pool)

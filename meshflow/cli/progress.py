@@ -15,6 +15,7 @@ from meshflow.cli.base import echo
 from meshflow.cli.output import colored, one_line, print_json, seconds
 from meshflow.client.documents import event_document, line_document
 from meshflow.core.reasons import Reason, sentences
+from meshflow.core.run import notes
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs.summary import summary_of
@@ -160,6 +161,8 @@ class Progress:
         """Print how the run ended."""
         self.clear()
         view = self._view
+        for sentence in notes.sentences(view.notes):
+            echo(f"note: {sentence}", file=self._err)
         reason = f": {_first_line(view.reason)}" if view.reason else ""
         counted = f"{view.counts.done}/{view.counts.total} tasks done" if view.counts.total else "no tasks"
         echo(

@@ -205,6 +205,8 @@ class AsyncClient:
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,
+        here: bool = False,
+        pool: str | None = None,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload

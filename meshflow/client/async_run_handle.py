@@ -117,6 +117,10 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         """The reason for the state of the run; empty if none is needed."""
         return await self._perform(lambda: self._blocking.reason)
 
+    async def notes(self) -> list[str]:
+        """What its user should know about an ended run; as `RunHandle.notes`."""
+        return await self._perform(lambda: self._blocking.notes)
+
     async def wait(self, timeout_s: float | None = None) -> State:
         """Wait for the end of the run, and return its final state; as `RunHandle.wait`.
 
@@ -138,6 +142,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         finally:
             monitoring.cancel()
         self._blocking.record_end(record)
+        self._blocking._warn_of_notes()
         return record.state
 
     async def _monitor_queues(self) -> None:

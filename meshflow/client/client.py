@@ -164,6 +164,8 @@ class Client(Session):
         queue: str = "task",
         retries: int = 2,
         calls_per_task: int | None = None,
+        here: bool = False,
+        pool: str | None = None,
         **resources: "Unpack[NeedOptions]",
     ) -> RunHandle:
         """Call a function for each element, or for each row of several iterables, as a run. When this returns, the mesh
@@ -174,6 +176,8 @@ class Client(Session):
 
         Args:
             name: the name of the run, for `meshflow status`; None: the name of the function.
+            here: whether the calls are made in the current folder, and not in those of their nodes.
+            pool: the pool in whose batch jobs they are made; None: on any node.
             resources: `cpus`, `memory`, `gpus`, `duration` and `needs` of each task.
 
         Raises:
@@ -185,7 +189,9 @@ class Client(Session):
 
         rows = zip(*iterables, strict=False)
         return self.submit_packed(
-            pack_calls(function, rows, name, calls_per_task=calls_per_task, queue=queue, retries=retries, **resources)
+            pack_calls(function, rows, name, calls_per_task=calls_per_task, queue=queue, retries=retries, **resources),
+            here=here,
+            pool=pool,
         )
 
     def keep(self, value: T) -> "KeptValue[T]":
@@ -263,6 +269,8 @@ class Client(Session):
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,
+        here: bool = False,
+        pool: str | None = None,
     ) -> RunHandle: ...
 
     @overload
@@ -288,6 +296,8 @@ class Client(Session):
         (without a time zone: local time). If no node is up then, it starts with the next node. With `warm`, it uses the
         processes of earlier warm runs of the same code. With `keep_going`, a failure blocks only the tasks behind it.
         With an `id`, the submission is safe to repeat: it returns the run that has this id already, if there is one.
+        With `here`, its tasks start in the current folder, and not in those of their nodes. With a `pool`, they run
+        only in the batch jobs of this pool.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -317,6 +327,8 @@ class Client(Session):
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,
+        here: bool = False,
+        pool: str | None = None,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -325,7 +337,7 @@ class Client(Session):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
         submission = find_and_pack(self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
-        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id)
+        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool)
 
     def retry(
         self,

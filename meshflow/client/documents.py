@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from meshflow.core.reasons import Reason
+from meshflow.core.run import notes
 from meshflow.ids import NodeId, RunId, flow_run_id, is_calls
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
@@ -83,7 +84,8 @@ def run_document(
         name=record.name,
         workflow=record.workflow,
         state=record.state.value,
-        reason=hide_passwords(without_colors(record.reason)) or None,
+        reason=hide_passwords(without_colors(notes.without_notes(record.reason))) or None,
+        notes=[*notes.sentences(record.reason)],
         stop=None if record.stop is Stop.NONE else record.stop.value,
         stop_reason=record.stop_reason or None,
         queue=record.queue,
@@ -124,6 +126,7 @@ def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
         name=view.name,
         state=view.state.value,
         reason=view.reason or None,
+        notes=[*notes.sentences(view.notes)],
         queue=view.queue,
         arguments=redacted_arguments(view.arguments),
         created_at=instant(view.created_at),
@@ -271,7 +274,7 @@ def pool_document(report: "PoolReport") -> Document:
         node=report.node or None,
         max_jobs=pool.max_jobs,
         time_s=pool.template.time_s,
-        queues=list(pool.template.queues),
+        queues=list(pool.template.shared_queues(pool.name)),
         resources=dict(amounts_of(report.resources)),
         folder=pool.folder,
         jobs=[

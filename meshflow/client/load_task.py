@@ -46,6 +46,7 @@ from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.data import save_data
+from meshflow.session.runs.placement import placed_like
 from meshflow.session.runs.session import Session
 from meshflow.sources.importer import Origin, activate
 from meshflow.sources.script import current_folder
@@ -160,7 +161,9 @@ class LoadTask(BaseTask):
         exists, stored = client.mesh.perform([LoadRun(marker), GetBlob(run, "workflow")])
         if exists or not isinstance(stored, bytes):  # In the second case, the run was removed.
             return
-        _check_dags(wire.decode(WorkflowSpec, stored), result.spec)
+        spec = wire.decode(WorkflowSpec, stored)
+        _check_dags(spec, result.spec)
+        result = placed_like(result, spec, client.mesh)
         save_data(client.mesh, run, result.data)
         defaults = {name: value for name, value in result.arguments.items() if value != self._first_arguments.get(name)}
         requests: list[Request] = [SetFields(run, "data", defaults)] if defaults else []

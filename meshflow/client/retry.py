@@ -43,6 +43,7 @@ from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Re
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.data import fetcher, for_nodes, save_data
 from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.placement import placed_like
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
@@ -208,6 +209,7 @@ class _Reloader:
             given = {name: self._argument(name) for name in submitted.given} | dict(changes)
         with working_in(submitted.loaded_in):  # A script may use relative paths.
             packed = for_nodes(self._pack(submitted, given, changes), self._client.mesh)
+        packed = placed_like(packed, self._old_spec, self._client.mesh)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""

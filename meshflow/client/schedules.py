@@ -28,6 +28,7 @@ from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
 from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.protocol import wire
+from meshflow.protocol.graph import Placement
 from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, State, WatchStatus
 from meshflow.protocol.requests import (
     CreateRun,
@@ -44,6 +45,8 @@ from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests, save_code
 from meshflow.session.runs.gc import sweep
+from meshflow.session.runs.placement import check_placement, placed
+from meshflow.sources.script import current_folder
 from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:
@@ -99,6 +102,8 @@ class Schedules:
         queue: str = "workflow",
         keep_data: bool = False,
         keep_going: bool = False,
+        here: bool = False,
+        pool: str | None = None,
     ) -> Plan:
         """Run a workflow at all times of a cron expression, from now on. Its script or function runs now, as a check,
         and again at each time.
@@ -111,7 +116,8 @@ class Schedules:
 
         Raises:
             UsageError: the expression, the time zone or `missed` is invalid.
-            Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data` and `keep_going`.
+            Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data`, `keep_going`, `here` and
+                `pool`.
         """
         with record_variable_reads() as variables:
             packed = find_and_pack(self._client, workflow, arguments, queue=queue, keep_data=keep_data)
@@ -123,6 +129,8 @@ class Schedules:
             overlaps=overlaps,
             variables=variables,
             keep_going=keep_going,
+            here=here,
+            pool=pool,
         )
 
     def add_packed(
@@ -135,11 +143,13 @@ class Schedules:
         overlaps: bool = True,
         variables: Mapping[str, str | None] | None = None,
         keep_going: bool = False,
+        here: bool = False,
+        pool: str | None = None,
     ) -> Plan:
         """The same for a packed workflow. Its code finds `variables` in its environment at each time."""
         if missed not in [each.value for each in Missed]:
             raise UsageError(f"missed is {missed!r}; expected {', '.join(repr(each.value) for each in Missed)}")
-        submission = with_loader(submission, variables or {})
+        submission = self._with_loader(submission, here, pool, variables)
         schedule = Schedule(cron, timezone or local_timezone(), tuple(submission.dags), Missed(missed), overlaps)
         now = time.time()
         if CronCalendar().next_time(schedule, int(now)) == math.inf:
@@ -160,6 +170,8 @@ class Schedules:
         queue: str = "workflow",
         keep_data: bool = False,
         keep_going: bool = False,
+        here: bool = False,
+        pool: str | None = None,
     ) -> Plan:
         """Run a workflow once for each complete file that fits a pattern, such as `/data/raw/$sample.h5`. The
         placeholders become arguments of the run. A node that serves `queue` looks at the folder.
@@ -179,7 +191,9 @@ class Schedules:
         with record_variable_reads() as variables:
             options = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watch)}
             packed = find_and_pack(self._client, workflow, arguments, **options)
-        return self.watch_packed(watch, packed, existing=existing, variables=variables, keep_going=keep_going)
+        return self.watch_packed(
+            watch, packed, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool
+        )
 
     def watch_packed(
         self,
@@ -189,17 +203,31 @@ class Schedules:
         existing: bool = False,
         variables: Mapping[str, str | None] | None = None,
         keep_going: bool = False,
+        here: bool = False,
+        pool: str | None = None,
     ) -> Plan:
         """The same for a workflow that was packed without the arguments from the names of files."""
         names, id = row_names(watch), new_run_id(random.SystemRandom())
         if twice := [name for name in names if submission.recipe and name in submission.recipe.arguments]:
             raise UsageError(f"{twice[0]!r} comes from the name of each file, so it cannot be given too")
-        submission = with_loader(submission, variables or {}, names)
+        submission = self._with_loader(submission, here, pool, variables, names)
         arguments = {name: value for name, value in submission.arguments.items() if name not in names}
         schedule, there = Schedule("", "UTC", tuple(submission.dags), watch=watch), existing_runs(id, watch)
         notes = [] if existing else [PutBlob(id, EXISTING, "\n".join(there).encode())]
         record = self._create(id, dataclasses.replace(submission, arguments=arguments), schedule, keep_going, notes)
         return replace(_plan(record, None), existing_count=len(there))
+
+    def _with_loader(
+        self,
+        submission: "Submission",
+        here: bool,
+        pool: str | None,
+        variables: Mapping[str, str | None] | None,
+        deferred: Sequence[str] = (),
+    ) -> "Submission":
+        placement = Placement(current_folder(), bool(here), pool or "")
+        check_placement(submission, placement, self._client.mesh, is_schedule=True)
+        return placed(with_loader(submission, variables or {}, deferred), placement)
 
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()

@@ -44,6 +44,7 @@ CODES = {
     "running": "It runs.",
     "completed": "It has completed.",
     "more_memory": "It has run out of memory, and was tried again with more.",
+    "note": "Something that the user of the run should know.",
     "reused": "It completed in the run that this one retries, and its result still holds.",
     "failed": "It has failed.",
     "ended_early": "It was stopped, aborted or cancelled.",

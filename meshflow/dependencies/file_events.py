@@ -10,6 +10,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import PurePath
 from tempfile import gettempdir
 from types import FrameType
@@ -20,7 +21,7 @@ from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.dependencies.recording import Recording
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
+from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 
 _KERNEL_MODULES = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
@@ -29,6 +30,7 @@ _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
 _INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_PATH = 4096
+_NOWHERE = "/proc/nowhere"
 
 
 def on_open(recording: Recording, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
@@ -114,7 +116,13 @@ def on_status(recording: Recording, frame: FrameType | None, path: object) -> No
 def on_getcwd(recording: Recording, frame: FrameType | None) -> None:
     """The current folder is read."""
     if not frames.is_library(next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)):
-        _absolute(recording, ".")
+        recording.events += _current_folder(POSSIBLE)
+
+
+def on_chdir(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """The current folder is changed."""
+    if frames.is_observed(frame):
+        _absolute(recording, path)
 
 
 def on_link(recording: Recording, frame: FrameType | None, path: object) -> None:
@@ -210,10 +218,29 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
     """The task runs this command in a folder."""
     absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
     referenced = commands.parse_command(words, absolute, environment)
-    if recording.add_command(referenced, absolute) and not os.path.isabs(folder):
-        _absolute(recording, ".")
+    recording.add_command(referenced, absolute)
+    if not os.path.isabs(folder) and (current := _current_folder()):
+        is_used = partial(_has_relative_paths, referenced, words, dict(environment))
+        if is_used():
+            recording.events += current
+        else:  # It may be about to write one.
+            recording.conditions.append((is_used, current[0]))
     if commands.has_python(referenced):
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
+
+
+def _has_relative_paths(referenced: commands.CommandPaths, words: Sequence[str], environment: Any) -> bool:
+    """Whether a command names something that exists, and that it would not name in another folder."""
+    named = filter(dependency_name, (*referenced.paths, *referenced.code, *referenced.logs))
+    found = {
+        *referenced.patterns,
+        *(path for path in named if path not in referenced.absolute and states.status_of(path)),
+    }
+    return bool(found and found.difference(*commands.parse_command(words, _NOWHERE, environment)))
+
+
+def _current_folder(detail: str = "") -> list[Dependency]:
+    return [Dependency(Kind.CWD, folder, "", detail)] if dependency_name(folder := os.getcwd()) else []
 
 
 def _absolute(recording: Recording, path: object) -> str:
@@ -224,8 +251,8 @@ def _absolute(recording: Recording, path: object) -> str:
     absolute = os.path.abspath(text)
     if not dependency_name(absolute):
         return ""
-    if not text.startswith("/") and dependency_name(folder := os.getcwd()):
-        recording.events.append(Dependency(Kind.CWD, folder))
+    if not text.startswith("/"):
+        recording.events += _current_folder()
     return absolute
 
 

@@ -16,7 +16,7 @@ _UNOBSERVED = (
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
 )
 """These modules note their dependencies themselves, or have none."""
-_USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "__call__"))
+_USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "_call", "__call__"))
 """Except in these functions, which run code of the user."""
 _IMPORT_MACHINERY = ("importlib._bootstrap", "importlib.metadata", "importlib_metadata", "zipimport", "linecache")
 """What these look at does not reach the task."""

@@ -110,6 +110,7 @@ class Observer:
             "sqlite3.connect": file_events.on_database,
             **dict.fromkeys(("os.exec", "os.posix_spawn"), file_events.on_exec),
             "open": file_events.on_open,
+            "os.chdir": file_events.on_chdir,
             "os.rename": file_events.on_rename,
             "os.fork": self._on_fork,
             "os.system": lambda recording, frame, text: file_events.on_command(

@@ -52,6 +52,8 @@ class Recording:
         self.has_programs = False
         """Whether it has started programs or loaded libraries, which cannot be observed."""
         self.has_forks = False
+        self.conditions: list[tuple[Callable[[], bool], Dependency]] = []
+        """Further events, each with the function that tells at the end whether it counts."""
         self.flushed_count = 0
         """The number of events that were sent with a request."""
         self._read: dict[str, Dependency] = {}
@@ -125,8 +127,8 @@ class Recording:
         if dependency_name(path):
             self.add(Kind.LISTED, path, states.folder_state(path, patterns), patterns)
 
-    def add_command(self, referenced: commands.CommandPaths, folder: str) -> bool:
-        """The attempt is about to start a command in a folder. Returns whether it names something below that."""
+    def add_command(self, referenced: commands.CommandPaths, folder: str) -> None:
+        """The attempt is about to start a command in a folder."""
         self.has_programs = True
         self._outputs |= referenced.outputs
         self._absolute |= referenced.absolute
@@ -145,13 +147,6 @@ class Recording:
                 self.watch_file(path)
             elif not f"{folder}/".startswith(f"{path}/") and path.count("/") > 1:
                 self.watch_folder(path)
-        paths = [
-            *referenced.code,
-            *referenced.patterns,
-            *self._folders,
-            *(path for path in self._initial_states if self._initial_states[path]),
-        ]
-        return any(path.startswith(f"{folder.rstrip('/')}/") for path in paths)
 
     def watch_matches(self, pattern: str) -> None:
         """A program may use the files that match a pattern."""
@@ -198,6 +193,7 @@ class Recording:
         self, events: Sequence[Dependency], code: CodeVersion, is_compiled: Callable[[], bool]
     ) -> tuple[Dependency, ...]:
         """The dependencies for these events. `is_compiled` tells whether compiled code may have used files."""
+        events = [*events, *(each for counts, each in self.conditions if counts())]
         if self._initial_states or self._folders or self._outputs:
             events = [*events, *self._program_dependencies(), *self._program_outputs()]
         logs = {each.name for each in events if each.kind is Kind.APPENDED}

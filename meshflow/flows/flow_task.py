@@ -32,14 +32,16 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.packing.calls import Terminated
 from meshflow.packing.submission import Submission
+from meshflow.protocol import wire
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
-from meshflow.protocol.requests import LoadRun, Refused
+from meshflow.protocol.requests import GetBlob, LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests
 from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.placement import placed_like
 from meshflow.session.runs.session import Session
 
 _POLL_S = 1.0
@@ -163,6 +165,8 @@ def submit_part(client: Session, submission: Submission, run: RunId, parent_run:
     Raises:
         UsageError: the store refuses the arguments.
     """
+    if isinstance(stored := client.ask(GetBlob(parent_run, "workflow")), bytes):
+        submission = placed_like(submission, wire.decode(WorkflowSpec, stored), client.mesh)
     record, requests = creation_requests(submission, run, time.time(), part_of=parent_run)
     for request in requests:
         if isinstance(answer := client.ask(request), Refused):

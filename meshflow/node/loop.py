@@ -500,11 +500,11 @@ class NodeLoop:
             self._large.put(attempt.run, key, data, send)
 
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
-        """A task has sent a request to the store. It may only use the document and the results of its own run, and
-        the cache."""
+        """A task has sent a request to the store. It may only use the definition, the document and the results of its
+        own run, and the cache."""
         is_notebook = isinstance(request, PutBlob) and request.key.startswith(NOTEBOOKS)
-        is_result = isinstance(request, GetBlob) and request.key.startswith(RESULT_PREFIXES)
-        if isinstance(request, GetBlob | PutBlob) and (is_notebook or is_result):
+        is_own = isinstance(request, GetBlob) and request.key.startswith(("workflow", *RESULT_PREFIXES))
+        if isinstance(request, GetBlob | PutBlob) and (is_notebook or is_own):
             return self._read(attempt, call, replace(request, run=workflow_of(attempt.run)))
         if isinstance(request, GetBlob | PutBlob):
             self._cache.perform(attempt, call, request)

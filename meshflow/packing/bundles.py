@@ -62,6 +62,9 @@ _INSTANCES: Any = 2
 """The key for large mapped tasks in the form for their instances, which need not unpickle the whole list."""
 _LARGE_MAP_BYTES = 2048
 
+_BOUND: Any = 3
+"""The key which says that the tasks must not start in another folder than `FOLDER`."""
+
 _DIGEST_BYTES = 16
 
 _REFERENCE_BYTES = 8
@@ -117,11 +120,26 @@ def pack_tasks(
             if library_settings:
                 content[_SETTINGS] = dict(library_settings)
             bundle = dump_simple((PYTHON, shared, content))
-            digest = blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
-            bundles[digest] = bundle
+            bundles[digest := _digest_of(bundle)] = bundle
             for indices, _ in members:
                 digests[indices.start : indices.stop] = [digest] * len(indices)
     return digests, bundles
+
+
+def bound_to_folder(bundle: bytes, folder: str) -> tuple[str, bytes]:
+    """A bundle, after its digest, whose tasks start in this folder or not at all. A folder of the script comes first.
+    Their results are cached apart from those of other folders; steps with receipts have folders of their own."""
+    python, code, content = loads(bundle)
+    own = {
+        name: f"{each} {folder}" for name, each in content.get(_FINGERPRINTS, {}).items() if each and type(each) is str
+    }
+    content[_FINGERPRINTS] = content.get(_FINGERPRINTS, {}) | own
+    bundle = dump_simple((python, code, content | {"": {FOLDER: folder, **content.get("", {})}, _BOUND: True}))
+    return _digest_of(bundle), bundle
+
+
+def _digest_of(bundle: bytes) -> str:
+    return blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
 
 
 def load_task(data: bytes, name: str) -> Any:
@@ -145,7 +163,9 @@ class Bundle:
         self._last_code: Sequence[object] = ()
         self._environment: Any = self._tasks.pop("", {})
         self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})
-        self._folder = self._environment.pop(FOLDER, "")
+        self.folder: str = self._environment.pop(FOLDER, "")
+        """Where its tasks start; empty: in the folder of their node."""
+        self._is_bound = bool(self._tasks.pop(_BOUND, False))
         self._origin = None if origin is None else Origin(*origin)
         self._active: ActiveSnapshot | None = None
         """The snapshot that was active when the code was created; None: there was none."""
@@ -164,11 +184,15 @@ class Bundle:
         Raises:
             WorkflowImportError: it cannot be created here, usually because a module is missing.
         """
+        if self._is_bound and importer.provider is not None and not os.access(f"{self.folder}/.", os.X_OK):
+            raise WorkflowImportError(
+                f"task {name!r} was submitted with --here, but host {os.uname().nodename} has no folder {self.folder}"
+            )
         class_states.is_loading_task = True
         try:
             if self._python != PYTHON:
                 refuse_byte_code(run_data.filled(self._code)[0], self._python)
-            if (self._environment or self._folder) and importer.provider is not None:
+            if (self._environment or self.folder) and importer.provider is not None:
                 process_environment.set_variables(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or process_environment.REMOVED in self._environment:
                     time.tzset()
@@ -206,9 +230,9 @@ class Bundle:
 
     def _enter_folder(self) -> None:
         try:
-            os.chdir(self._folder or ".")
+            os.chdir(self.folder or ".")
         except OSError as problem:  # It may be on another host.
-            if self._folder and self._make_code is None:
+            if self.folder and self._make_code is None:
                 print(f"relative paths start at the folder of this node: {problem}", file=sys.stderr)
 
     def environment_and_settings(self) -> tuple[dict[str, str], dict[str, bytes]]:

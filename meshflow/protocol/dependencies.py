@@ -25,7 +25,8 @@ ABSENT, FILE, FOLDER = "", "file", "folder"
 """The states of a path whose content does not matter."""
 
 POSSIBLE = "possible"
-"""The `detail` of a module that another Python, which the attempt has started, may have imported."""
+"""The `detail` of a module that another Python, which the attempt has started, may have imported. And of the
+current folder, if the attempt has only asked for its name."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
 
@@ -117,6 +118,11 @@ def decode(data: bytes) -> Record:
         return Record(host, tuple([Dependency(_KINDS[kind], *rest) for kind, *rest in rows]))
     except (ValueError, TypeError, KeyError, zlib.error):
         return Record("", (Dependency(Kind.UNKNOWN, "it is not known what it has used"),))
+
+
+def may_have(data: bytes, kind: Kind) -> bool:
+    """A quick test for a record; False: it has no dependency of this kind."""
+    return f'["{kind}",'.encode() in data or data[:1] not in b"["
 
 
 def digest_of_native(value: object) -> str:

@@ -252,6 +252,17 @@ class Submitted(NamedTuple):
     """The current folder of the submission; empty: it is unknown."""
 
 
+class Placement(NamedTuple):
+    """Where the tasks of a run start (`session/runs/placement.py`)."""
+
+    folder: str
+    """The current folder of the user."""
+    is_here: bool = False
+    """Whether they start there, and not in the folders of their nodes."""
+    pool: str = ""
+    """The pool on whose nodes they run; empty: they run on any node."""
+
+
 class WorkflowSpec(Struct, tag=83):
     """A workflow blueprint. The tasks of each dag are separate (see `DagDefinition`), because the owner of the workflow
     run needs only the names of the dags."""
@@ -270,6 +281,8 @@ class WorkflowSpec(Struct, tag=83):
     Empty: they were stored with the run."""
     imported: tuple[str, ...] | None = None
     """The paths in the snapshot of the script and of the modules that it had imported; None: they are unknown."""
+    placement: Placement | None = None
+    """None: the run is of an earlier version."""
 
 
 class DagDefinition(Struct, tag=84):

@@ -11,12 +11,18 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import Struct, field, msgspec
 
 
+def own_queue(queue: str, pool: str) -> str:
+    """The queue for those tasks of `queue` that must run in this pool."""
+    return f"{queue.removesuffix(f'@{pool}')}@{pool}"
+
+
 class JobTemplate(Struct):
     """What all jobs of a pool have in common."""
 
     time_s: int
     idle_s: float
     queues: tuple[str, ...] = ("task",)
+    """Those that the user has named, and the `own_queue` for each."""
     resources: str = ""
     """What the user has given to each node (`resources.py`)."""
     commands: tuple[str, str, str] = ("", "", "")
@@ -34,6 +40,10 @@ class JobTemplate(Struct):
     key_file: str = ""
     path: str = ""
     """The `PATH` of the command that has made the pool, which the login shell of a job may have replaced."""
+
+    def shared_queues(self, pool: str) -> tuple[str, ...]:
+        """The queues that the user has named for the pool."""
+        return tuple(queue for queue in self.queues if queue != own_queue(queue, pool))
 
 
 class Pace(Struct):

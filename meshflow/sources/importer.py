@@ -50,7 +50,7 @@ _MAIN = "__main__"
 
 _PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "AttributeError", "TypeError", "WorkflowImportError")
 """Errors that can be the result of different installed packages."""
-_RELATIVE = re.compile(r"'([^'/][^']*)'$")
+_RELATIVE = re.compile(r"'([^'/][^']*)'(?: \(.*\))?$")
 _NO_FILE = "FileNotFoundError"
 _MISSING = re.compile(r"No module named '(\w+)")
 

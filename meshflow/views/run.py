@@ -23,6 +23,7 @@ from typing import assert_never
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
 from meshflow.core.run.needs import first_needs, of_rows
+from meshflow.core.run.notes import merged, without_notes
 from meshflow.core.run.outcome import with_note
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.retries import retry_wait_s
@@ -160,6 +161,8 @@ class DagView(Struct, frozen=False):
     returned: dict[str, list[int]] = field(default_factory=dict)
     """`{task: the numbers in the log of its attempts that were returned unstarted}`."""
     keep_going: bool = False
+    notes: str = ""
+    """Those of its tasks so far (`core/run/notes.py`)."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -282,6 +285,11 @@ class RunView:
         """How far the run has come."""
         dags = self.dags.values()
         return Counts(sum(dag.counts.total for dag in dags), sum(dag.counts.done for dag in dags))
+
+    @property
+    def notes(self) -> str:
+        """Those of all tasks so far (`core/run/notes.py`)."""
+        return merged("", "".join(dag.notes for dag in self.dags.values()))
 
     @property
     def task_count(self) -> int:
@@ -504,7 +512,7 @@ class RunView:
 
 
 def _sanitize(reason: str) -> str:
-    return reason and hide_passwords(without_colors(reason))
+    return reason and hide_passwords(without_colors(without_notes(reason)))
 
 
 def _is_failed_attempt(entry: TaskEnded) -> bool:
@@ -544,6 +552,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     task.started_at = entry.started_at or task.started_at
     task.ended_at = entry.ended_at or at
     task.reason, task.usage = _sanitize(entry.reason), entry.usage
+    dag.notes = merged(dag.notes, entry.reason)
     task.state = State.QUEUED if entry.retry else entry.state
     if is_mapped and entry.state is State.COMPLETED and entry.rows is None and task.instances is None:
         task.state, task.reason = State.STOPPED, "no instance was started, because its run was ending"

@@ -50,7 +50,7 @@ def test_wrong_options_are_refused(tmp_path: Path, line: str, text: str) -> None
 def test_a_dry_run_prints_the_script_and_asks_only_for_what_the_user_has_not(tmp_path: Path) -> None:
     result = up(tmp_path, "--slurm 2 --time 36h --slots 32 --memory 120GB --gpus 4 --idle 1m --dry-run -- -G a100:4")
     assert result.stdout.startswith("#!/bin/bash")
-    assert result.stdout.endswith(f"--idle 60s --queues task --slots 32 --memory {120 << 30} --gpus 4\n")
+    assert result.stdout.endswith(f"--idle 60s --queues task,task@slurm --slots 32 --memory {120 << 30} --gpus 4\n")
     assert " --time=36:00:00 " in result.stderr
     assert result.stderr.endswith(" --cpus-per-task=32 --mem=123392M -G a100:4\n")
 

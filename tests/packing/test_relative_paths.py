@@ -59,7 +59,7 @@ def loaded(write_script: WriteScript, parameters: str, top: str = "") -> Workflo
 def task_folder(submission: Submission) -> str:
     """The folder in which its task starts; empty: that of the node."""
     (dag,) = submission.dags.values()
-    return str(Bundle(dag.payloads[dag.spec.tasks[0].payload])._folder)
+    return str(Bundle(dag.payloads[dag.spec.tasks[0].payload]).folder)
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from meshflow.protocol.jobs import ChainJob, Input, PackJob, TaskJob
 from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State, Value
-from meshflow.protocol.requests import Request, WriteOutput
+from meshflow.protocol.requests import GetBlob, Request, WriteOutput
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.python_task import PythonTask
@@ -77,6 +77,9 @@ class SupervisorBench:
 
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """Heard from the executor."""
+        if isinstance(request, GetBlob) and request.key == "workflow":  # The task has no run.
+            self.supervisor.answer(attempt, call, None)
+            return
         self.requests.append((attempt, call, request))
         self._news.set()
 

@@ -77,6 +77,8 @@ def logs(
             _check(handle, task)
         if not has_printed and output != "json":
             hint(_no_output_message(handle.record, task, attempt))
+        for sentence in handle.notes:
+            hint(f"note: {sentence}")
         if follow:
             ctx.exit(exit_code_for_state(handle.state))
 

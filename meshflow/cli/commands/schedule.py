@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, workflow_arguments
+from meshflow.cli.arguments import keep_going_option, placement_options, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json, table
@@ -49,6 +49,7 @@ def schedule() -> None:
 @click.option("--no-overlap", is_flag=True, help="Do not start a run before the previous one has ended.")
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
 @keep_going_option
+@placement_options
 @output_option
 @mesh_options
 def add(
@@ -62,6 +63,8 @@ def add(
     no_overlap: bool,
     keep_data: bool,
     keep_going: bool,
+    here: bool,
+    pool: str | None,
     output: str,
 ) -> None:
     """Run WORKFLOW at all times that match CRON: minute, hour, day of month, month, day of week.
@@ -87,6 +90,8 @@ def add(
             overlaps=not no_overlap,
             variables=variables,
             keep_going=keep_going,
+            here=here,
+            pool=pool,
         )
     if output == "json":
         print_json(plan_document(plan))
@@ -113,6 +118,7 @@ def add(
 )
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
 @keep_going_option
+@placement_options
 @output_option
 @mesh_options
 def watch(
@@ -127,6 +133,8 @@ def watch(
     max_parallel: int,
     keep_data: bool,
     keep_going: bool,
+    here: bool,
+    pool: str | None,
     output: str,
 ) -> None:
     """Run WORKFLOW once for each complete file that fits FILES. The placeholders become its arguments.
@@ -145,7 +153,7 @@ def watch(
         submission = load_submission(config, workflow, [*pairs, *more], **options)
     with open_client(config) as client:
         plan = client.schedules.watch_packed(
-            watched, submission, existing=existing, variables=variables, keep_going=keep_going
+            watched, submission, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool
         )
     if output == "json":
         print_json(plan_document(plan))

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, workflow_arguments
+from meshflow.cli.arguments import keep_going_option, placement_options, workflow_arguments
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import plan_options, show_plan
@@ -17,6 +17,7 @@ from meshflow.cli.submission import load_submission
 @waiting_options
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @keep_going_option
+@placement_options
 @plan_options
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
@@ -34,6 +35,8 @@ def submit(
     timeout: float | None,
     keep_data: bool,
     keep_going: bool,
+    here: bool,
+    pool: str | None,
     dry_run: bool,
     adopt: bool,
     id: str | None,
@@ -67,7 +70,7 @@ def submit(
         return
     with open_client(config) as client:
         began_at = time.time()
-        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id)
+        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool)
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
         summary = f"submitted {run.name}{starts}"
         if id is not None and run.record.created_at < began_at:

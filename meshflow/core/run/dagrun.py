@@ -35,6 +35,7 @@ from typing import assert_never
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
 from meshflow.core.run.needs import Needs
+from meshflow.core.run.notes import merged, with_notes
 from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
@@ -120,7 +121,7 @@ class DagRun(TaskGraph):
         """The ends of tasks. When no task can need the value any more, the value or the whole end is removed."""
         self.stop = Stop.NONE
         self.end_state = State.COMPLETED
-        self.reason = ""
+        self.reason = self._notes = ""
         self.ended: State | None = None
         self.done_count = 0
         """The number of ended tasks."""
@@ -157,8 +158,8 @@ class DagRun(TaskGraph):
     def outcome(self) -> tuple[State, str]:
         """The final state the run has, or would have if it ended now, and the reason."""
         if not self.missing.tolerated or self.end_state is not State.FAILED or self.ended is not None:
-            return self.end_state, self.reason
-        return self.end_state, self.missing.summary(self.reason, self._describe)
+            return self.end_state, with_notes(self.reason, self._notes)
+        return self.end_state, with_notes(self.missing.summary(self.reason, self._describe), self._notes)
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
@@ -296,6 +297,8 @@ class DagRun(TaskGraph):
             # After a stop during the attempt, no further attempt may start.
             return self._end_unstarted((task,)) if self.is_halted(task) else NOTHING
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
+        if entry.reason:
+            self._notes = merged(self._notes, entry.reason)
         if entry.labels:
             self._labels[task] = entry.labels
         if entry.rows is not None:

@@ -16,6 +16,7 @@ not wait for ever.
 from collections.abc import Container, Iterable
 from typing import assert_never
 
+from meshflow.core.run.notes import merged, with_notes
 from meshflow.core.run.outcome import is_more_severe
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import (
@@ -51,7 +52,7 @@ class WorkflowRun:
         self.ends: dict[str, DagEnded] = {}
         self.stop = Stop.NONE
         self.end_state = State.COMPLETED
-        self.reason = ""
+        self.reason = self._notes = ""
         self.ended: State | None = None
         self._open: dict[str, None] = {}
         self._by_key: dict[str, str] = {}
@@ -82,7 +83,7 @@ class WorkflowRun:
 
     def outcome(self) -> tuple[State, str]:
         """The final state the run has, or would have if it ended now, and the reason."""
-        return self.end_state, self.reason
+        return self.end_state, with_notes(self.reason, self._notes)
 
     def queue_of(self, name: str) -> str:
         """The queue of the dag run `name`."""
@@ -138,7 +139,7 @@ class WorkflowRun:
             case DagEnded(name=name):
                 if name in self._open:
                     del self._open[name]
-                    self.ends[name] = entry
+                    self.ends[name], self._notes = entry, merged(self._notes, entry.reason)
                     # A run that starts a dag for each event may take days, so the data of each dag must not stay.
                     self.dags[name] = replace(self.dags[name], data=None)
             case StopAsked(stop=stop, state=state, reason=reason):

@@ -69,7 +69,7 @@ class ProcessState:
     remembered."""
 
     def __init__(self) -> None:
-        self._folder = _current_folder()
+        self.folder = _current_folder()
         self._path = list(sys.path)
         self._umask = os.umask(0)
         os.umask(self._umask)
@@ -121,9 +121,9 @@ class ProcessState:
 
     def restore(self) -> None:
         """Undo all changes. This runs after every task, so it first checks the things that can be checked quickly."""
-        if _current_folder() != self._folder:
+        if _current_folder() != self.folder:
             with suppress(OSError):  # The folder was removed.
-                os.chdir(self._folder)
+                os.chdir(self.folder)
         if _environment() != self._environment:
             os.environb.clear()
             os.environb.update(self._environment)

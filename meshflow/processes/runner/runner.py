@@ -52,6 +52,7 @@ from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.runner import cache_client, calls, exit, grant, termination
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.processes.runner.calls import Callees
+from meshflow.processes.runner.folder_note import FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
@@ -174,6 +175,7 @@ class TaskRunner:
         self._callees = Callees()
         observer.prepare()
         self._state = ProcessState()
+        self._folder_check = FolderCheck(self._state.folder)
         self._taint = Taint()
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
@@ -351,6 +353,9 @@ class TaskRunner:
             outcome = self._attempt(self._load(job, name, files), job, name, number, files)
         except BaseException as exc:
             outcome = self._failure(exc)
+        if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
+            ask = TaskClient(self._link, number).ask
+            outcome = self._folder_check.apply(outcome, bundle.folder, workflow_of(job.attempt.run), ask)
         ended_at = time.time()
         took_s = ended_at - started_at
         if took_s > BUSY_S:

@@ -25,6 +25,7 @@ from meshflow.core.reasons import (
     within,
     within_limits,
 )
+from meshflow.core.run import notes
 from meshflow.core.run.counts import state_of
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
@@ -112,6 +113,9 @@ def explain_run(
             reason = replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
         elif with_output and view.state.is_final:
             reason = replace(reason, traceback=view.reason.partition("\n")[2])
+        if with_output:
+            said = (Reason("note", "note:", sentence) for sentence in notes.sentences(view.notes))
+            reason = replace(reason, because=(*reason.because, *said))
         return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
     finder = finder or TaskFinder(view)
 

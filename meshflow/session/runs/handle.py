@@ -1,5 +1,6 @@
 """One workflow run, for programs: its state, its end, its events, its output, and the results of its tasks."""
 
+import logging
 import math
 import re
 import time
@@ -10,6 +11,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol
 
+from meshflow.core.run import notes
 from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import RunFile
     from meshflow.session.runs.session import Session
+
+_LOG = logging.getLogger(__name__)
 
 _FEW_TASKS = 256
 _END_OF_DAG = re.compile(r":\d+/")
@@ -84,6 +88,7 @@ class RunHandle:
         self._definitions = definitions
         self._numbering: tuple[float, RunView] | None = None
         """A view that tells how the attempts in output are counted, and the time of the last line that it knows."""
+        self._has_warned = False
 
     def __repr__(self) -> str:
         """The run with its last known state. `repr` sends no requests."""
@@ -131,7 +136,17 @@ class RunHandle:
     @property
     def reason(self) -> str:
         """The reason for the state of the run; empty if none is needed."""
-        return self.record.reason
+        return notes.without_notes(self.record.reason)
+
+    @property
+    def notes(self) -> list[str]:
+        """What its user should know about an ended run, such as that tasks have used files in another folder."""
+        return [*notes.sentences(self.record.reason)]
+
+    def _warn_of_notes(self) -> None:
+        for sentence in () if self._has_warned else self.notes:
+            self._has_warned = True
+            _LOG.warning("run %s: %s", self.id, sentence)
 
     @property
     def store(self) -> "DataStoreDocument":
@@ -194,6 +209,7 @@ class RunHandle:
                 self._record = ended.result()
             finally:
                 ended.cancel()
+        self._warn_of_notes()
         return self._record.state
 
     def events(self, *, follow: bool = True) -> Iterator[JobEvent]:
@@ -281,7 +297,7 @@ class RunHandle:
         self._record = replace(
             self._client.load(self.id),
             state=view.state,
-            reason=view.reason,
+            reason=view.reason + view.notes,
             started_at=view.started_at,
             ended_at=view.ended_at,
             total=view.counts.total,

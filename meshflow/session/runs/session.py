@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
+from meshflow.protocol.graph import Placement
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, GetBlob, ListRuns, LoadRun, Refused, Request
@@ -131,7 +132,14 @@ class Session:
 
     @rarely_collected
     def submit_packed(
-        self, submission: "Submission", *, at: datetime | None = None, keep_going: bool = False, id: str | None = None
+        self,
+        submission: "Submission",
+        *,
+        at: datetime | None = None,
+        keep_going: bool = False,
+        id: str | None = None,
+        here: bool = False,
+        pool: str | None = None,
     ) -> RunHandle:
         """Submit a packed workflow, to start at once or at the time `at`. The options are those of `Client.submit`.
 
@@ -142,7 +150,9 @@ class Session:
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import for_nodes, save_data
+        from meshflow.session.runs.placement import check_placement, placed
         from meshflow.session.runs.start_times import start_of
+        from meshflow.sources.script import current_folder
 
         if id is not None and not (isinstance(id, str) and id.strip()):
             raise UsageError(
@@ -151,7 +161,9 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
-        submission = for_nodes(submission, self.mesh)
+        placement = Placement(current_folder(), bool(here), pool or "")
+        check_placement(submission, placement, self.mesh)
+        submission = placed(for_nodes(submission, self.mesh), placement)
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
             return earlier

@@ -1,0 +1,56 @@
+"""What the tasks of a run want its user to know. It is said once, however many tasks say it.
+
+A *note* is a line at the end of the reason of a task. The reason of a run has the notes of all its tasks, so whoever
+waits for a run gets them with its end. People are shown one sentence for each topic.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+_MARK = "\nnote: "
+_MAX_NOTES = 20
+
+
+class Topic(NamedTuple):
+    """The words before and after the details of a sentence."""
+
+    start: str
+    advice: str
+
+    def note(self, detail: str) -> str:
+        """The text to add to a reason."""
+        return _MARK + self.start + detail.replace("\n", " ")
+
+
+FOLDER = Topic("tasks have used relative paths in ", "to start them in your folder, submit with --here (here=True)")
+
+_TOPICS = (FOLDER,)
+_STARTS = tuple(topic.note("") for topic in _TOPICS)
+
+
+def _notes(text: str) -> list[str]:
+    return [note for line in text.split("\n")[1:] if (note := f"\n{line}").startswith(_STARTS)]
+
+
+def without_notes(reason: str) -> str:
+    """The rest of a reason."""
+    if _MARK not in reason:
+        return reason
+    return "\n".join(line for line in reason.split("\n") if not f"\n{line}".startswith(_STARTS))
+
+
+def merged(notes: str, reason: str) -> str:
+    """These notes, and those of the reason that are new."""
+    return "".join([*dict.fromkeys(_notes(notes) + _notes(reason))][:_MAX_NOTES]) if _MARK in reason else notes
+
+
+def with_notes(reason: str, notes: str) -> str:
+    """The reason with its own notes and these."""
+    return without_notes(reason) + merged(notes, reason) if notes else reason
+
+
+def sentences(reason: str) -> Iterator[str]:
+    """The notes of a reason, for people."""
+    for topic, start in zip(_TOPICS, _STARTS, strict=True):
+        if details := {note.removeprefix(start): None for note in _notes(reason) if note.startswith(start)}:
+            yield f"{topic.start}{' and '.join(sorted(details))}; {topic.advice}"

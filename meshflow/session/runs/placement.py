@@ -1,0 +1,126 @@
+"""Where the tasks of a run start: in the folder of their user, and on the nodes of one pool.
+
+The nodes of a pool serve a second queue for each of theirs, which nobody else serves (`pools.own_queue`). So owners and
+nodes need not know that a run has chosen a pool.
+"""
+
+import dataclasses
+import logging
+import re
+from collections.abc import Iterable, Sequence
+from itertools import combinations
+
+from meshflow.errors import UsageError
+from meshflow.ids import POOLS
+from meshflow.packing.bundles import bound_to_folder
+from meshflow.packing.submission import Submission
+from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
+from meshflow.protocol.pools import Pool, own_queue, pools_in
+from meshflow.protocol.profile import profile_of
+from meshflow.protocol.requests import ListRuns
+from meshflow.protocol.structs import replace
+from meshflow.session.connection.mesh import Mesh
+from meshflow.sources.profiling import digest
+
+_SINCE_BUILD = 9
+_ACCOUNT = re.compile(r"(?:^| )(?:-A|-P|--account)[ =]?(\S+)")
+
+_LOG = logging.getLogger(__name__)
+
+
+def placed(submission: Submission, placement: Placement) -> Submission:
+    """The submission for this place. Its dags must be final (`data.for_nodes`)."""
+    dags = submission.dags
+    if placement.is_here:
+        dags = {name: _in_folder(dag, placement.folder) for name, dag in dags.items()}
+    if placement.pool:
+        dags = {name: _in_pool(dag, placement.pool) for name, dag in dags.items()}
+    return dataclasses.replace(submission, spec=replace(submission.spec, placement=placement), dags=dags)
+
+
+def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
+    """The submission for the place of an earlier one. Raises: as `check_placement`."""
+    if spec is None or spec.placement is None:
+        return submission
+    if spec.placement.pool:
+        check_placement(submission, spec.placement, mesh)
+    return placed(submission, spec.placement)
+
+
+def _in_folder(dag: DagDefinition, folder: str) -> DagDefinition:
+    bundles = {old: bound_to_folder(data, folder) for old, data in dag.payloads.items()}
+    spec = _with_tasks(dag, "payload", {old: new for old, (new, _) in bundles.items()}).spec
+    if (profile := profile_of(spec.profile)).warm:
+        spec = replace(spec, profile=replace(profile, warm=digest(profile.warm, folder)).encoded())
+    return DagDefinition(spec, dict(bundles.values()))
+
+
+def _in_pool(dag: DagDefinition, pool: str) -> DagDefinition:
+    return _with_tasks(dag, "queue", {queue: own_queue(queue, pool) for queue in _queues([dag])})
+
+
+def _with_tasks(dag: DagDefinition, field: str, new: dict[str, str]) -> DagDefinition:
+    """The dag in whose tasks the values of a field are replaced."""
+    tasks = Tasks.of(dag.spec.tasks)
+    shapes = {id(each): each._replace(**{field: new[getattr(each, field)]}) for each in tasks.kinds()}  # type: ignore[arg-type]
+    return replace(dag, spec=replace(dag.spec, tasks=compact(tasks.names, [shapes[id(each)] for each in tasks.shapes])))
+
+
+def _queues(dags: Iterable[DagDefinition]) -> set[str]:
+    return {each.queue for dag in dags for each in Tasks.of(dag.spec.tasks).kinds()}
+
+
+def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *, is_schedule: bool = False) -> None:
+    """Warns if it names no pool, although the choice makes a difference. The tasks of schedules and of flows are packed
+    by nodes, which must know placements.
+
+    Raises:
+        UsageError: its tasks cannot run in this place.
+    """
+    name, members = submission.spec.name, mesh.living()
+    if placement.is_here and not placement.folder:
+        raise UsageError(f"workflow {name!r} cannot start here, because the current folder no longer exists")
+    relies_on_nodes = (placement.is_here or placement.pool) and (submission.has_parts or is_schedule)
+    if relies_on_nodes and (old := [each.member.name for each in mesh.nodes() if each.member.build < _SINCE_BUILD]):
+        raise UsageError(f"older nodes would run {name!r} without --here and --pool; upgrade {', '.join(old)}")
+    if not placement.pool and sum(len(each.pools) for each in members) < 2:
+        return
+    pools = {pool.name: pool for _, pool in pools_in(mesh.perform([ListRuns(parent=POOLS)])[0]) if not pool.is_closed}
+    queues = _queues(submission.dags.values()) | ({*submission.part_queues} - {"workflow", "dag"})
+    if placement.pool:
+        _check_pool(placement.pool, pools, queues)
+    else:
+        _warn_of_shared_queues(name, [*pools.values()], queues)
+
+
+def _check_pool(name: str, pools: dict[str, Pool], queues: set[str]) -> None:
+    if name not in pools:
+        known = f"the pools are {', '.join(pools)}" if pools else "this mesh has none; see: meshflow up --help"
+        raise UsageError(f"there is no pool {name!r}; {known}")
+    template = pools[name].template
+    if template.queues == template.shared_queues(name):
+        raise UsageError(f"pool {name!r} was made by an older version, and cannot be chosen; repeat its `meshflow up`")
+    if unserved := sorted(queue for queue in queues if own_queue(queue, name) not in template.queues):
+        served = ", ".join(template.shared_queues(name))
+        raise UsageError(f"there are tasks for the queue {unserved[0]!r}, but pool {name!r} serves only {served}")
+
+
+def _warn_of_shared_queues(workflow: str, pools: Sequence[Pool], queues: set[str]) -> None:
+    names = {
+        pool.name: None
+        for pair in combinations(pools, 2)
+        if queues.intersection(*(each.template.queues for each in pair)) and _project(pair[0]) != _project(pair[1])
+        for pool in pair
+    }
+    if names:
+        _LOG.warning(
+            "the tasks of %r may run in any of the pools %s, which have different setups or accounts; choose one with "
+            "--pool NAME (pool=NAME)",
+            *(workflow, ", ".join(names)),
+        )
+
+
+def _project(pool: Pool) -> tuple[str, ...]:
+    template = pool.template
+    accounts = _ACCOUNT.findall(" ".join(template.words)) or [template.variables.get("SBATCH_ACCOUNT", "")]
+    return template.setup, template.python, accounts[-1]
