@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from meshflow.ids import NodeId
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
+from meshflow.system import pinned_code
 
 START = (
     "import sys; sys.path[:] = sys.argv[1:] or sys.path; from meshflow.machines.doctor.inspector import main; main()"
@@ -30,7 +31,7 @@ _MAX_COUNT = 4
 
 def command() -> list[str]:
     """Starts an inspector that has the modules of this process."""
-    return [sys.executable, "-P", "-c", START, *map(os.path.abspath, sys.path)]
+    return [sys.executable, "-P", "-c", pinned_code.prelude + START, *map(os.path.abspath, sys.path)]
 
 
 class Inspectors:

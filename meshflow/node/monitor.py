@@ -23,6 +23,7 @@ from meshflow.core.reasons import format_names
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, msgspec
+from meshflow.system import pinned_code
 
 _START = """\
 import sys
@@ -108,7 +109,7 @@ class MonitorProcess:
     async def _serve(self) -> None:
         """Start a process, and use it until it is idle or has a problem."""
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-c", _START, *map(os.path.abspath, sys.path)),
+            *(sys.executable, "-P", "-c", pinned_code.prelude + _START, *map(os.path.abspath, sys.path)),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             limit=_LINE_BYTES,

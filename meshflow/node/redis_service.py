@@ -23,6 +23,7 @@ from meshflow.event_log import log_problem
 from meshflow.node.keeper_options import KeeperOptions
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import replace
+from meshflow.system import pinned_code
 
 SOCKET_VARIABLE = "MESHFLOW_REDIS_SOCKET"
 """The environment variable that contains the path of the socket, for tasks."""
@@ -174,7 +175,7 @@ class RedisService:
         path = [os.path.abspath(entry) for entry in sys.path]
         listener = self._listener.fileno()
         self._process = process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-c", _START, *path),
+            *(sys.executable, "-P", "-c", pinned_code.prelude + _START, *path),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=[listener],

@@ -60,7 +60,7 @@ from meshflow.store.base import Store
 from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
-from meshflow.system import host_resources
+from meshflow.system import host_resources, pinned_code
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
@@ -166,6 +166,7 @@ def serve(options: NodeOptions) -> int:
     sys.path += [path for path in options.sys_path if path not in sys.path]
     _export_mesh_settings(options)
     raise_descriptor_limit()
+    pinned_code.pin()
     _return_large_blocks()
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)

@@ -19,6 +19,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, PoolOffer
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import Struct, msgspec, replace
+from meshflow.system import pinned_code
 
 _START = "import sys; sys.path[:] = sys.argv[1:]; from meshflow.services.{} import main; main()"
 
@@ -96,7 +97,8 @@ class SideProcesses:
         me = self._me()
         try:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-c", _START.format(service), *map(os.path.abspath, sys.path)),
+                *(sys.executable, "-P", "-c", pinned_code.prelude + _START.format(service)),
+                *map(os.path.abspath, sys.path),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 start_new_session=True,  # The node handles Ctrl-C at its terminal.

@@ -8,6 +8,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from meshflow.system import pinned_code
+
 PROGRAM = "meshflow.store.process_main"
 """The module that the process runs. Its name is in the command line, by which others recognize the process."""
 
@@ -29,10 +31,11 @@ class Child:
         """
         self.socket, theirs = socket.socketpair()
         package_folder = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+        path = [package_folder, *map(os.path.abspath, sys.path)]
         with theirs:
             try:
                 self.process = subprocess.Popen(
-                    [sys.executable, "-P", "-S", "-c", _START, package_folder, *map(os.path.abspath, sys.path)],
+                    [sys.executable, "-P", "-S", "-c", pinned_code.prelude + _START, *path],
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     env=_MEMORY | {name: text for name, text in os.environ.items() if not name.startswith(_SETTINGS)},

@@ -152,7 +152,8 @@ def _read_node_settings() -> str | None:
         os.dup2(nothing.fileno(), 0)
     if not data:
         return None
-    node_name, sys.path[:], environment, modules = json.loads(data)
+    node_name, sys.path[:], environment, modules, prelude = json.loads(data)
+    exec(prelude, {})  # It was started before its node had pinned the code.
     for name, text in environment.items():
         if text is None:
             os.environ.pop(name, None)

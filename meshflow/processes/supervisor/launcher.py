@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
 from meshflow.processes.ipc.fork_requests import COMMAND, FIRST_SERVER, REPORT, Command, Report
-from meshflow.system import out_of_memory, process_tree
+from meshflow.system import out_of_memory, pinned_code, process_tree
 
 if TYPE_CHECKING:
     import asyncio
@@ -83,12 +83,13 @@ class ServerProcess:
         """
         self.control, theirs = socket.socketpair()
         self._environment = _environment()
+        self._is_pinned = bool(pinned_code.prelude)
         path = [os.path.abspath(entry) for entry in sys.path]
         with theirs:
             try:
                 self.process = subprocess.Popen(
                     # With -P, a `random.py` in the current folder of the node cannot replace a module.
-                    [sys.executable, "-P", "-c", _START, str(theirs.fileno()), *path],
+                    [sys.executable, "-P", "-c", pinned_code.prelude + _START, str(theirs.fileno()), *path],
                     stdin=subprocess.PIPE,
                     env=self._environment,
                     umask=umask,
@@ -108,9 +109,10 @@ class ServerProcess:
         before = self._environment
         changed = {name: now.get(name) for name in {*before, *now} if before.get(name) != now.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
+        prelude = "" if self._is_pinned else pinned_code.prelude
         assert self.process.stdin is not None
         with suppress(BrokenPipeError), self.process.stdin as stdin:  # If the other end is closed, `_read` will notice.
-            stdin.write(json.dumps([node_name, path, changed, preload]).encode())
+            stdin.write(json.dumps([node_name, path, changed, preload, prelude]).encode())
 
     def close(self) -> None:
         """End the fork server, if it is still running. Must be called when it has no child processes."""

@@ -1,0 +1,112 @@
+"""Keeps a node and its processes with the MeshFlow that it was started with, whatever is installed meanwhile.
+
+The node copies its modules into a file in memory, the *pin*. A module whose file is unchanged is imported from there as
+usual, and any other from the pin. Processes of the node find MeshFlow in the same way, also on a Python that has none.
+
+They run this file before they import anything, so it uses only the standard library.
+"""
+
+import marshal
+import os
+import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from types import CodeType
+
+_PACKAGE = "meshflow"
+_LEFT_OUT = ("__pycache__", "examples", "testing")
+
+_Index = dict[str, tuple[str, tuple[int, int], int]]
+"""For each module: its file, the size and time of this file, and the place of its text in the pin."""
+
+_PRELUDE = """\
+def _find_pinned(path):
+    import marshal, os, sys
+    if os.access(path, os.R_OK):
+        with open(path, "rb") as file:
+            file.seek({start})
+            source, index = marshal.loads(file.read())
+        exec(source, names := {{}})
+        sys.meta_path.insert(0, names["_Finder"](path, index))
+_find_pinned({path!r})
+del _find_pinned
+"""
+
+prelude = ""
+"""The lines with which a program for `python -c` must begin, if this process starts it; empty: nothing is pinned."""
+
+
+def pin() -> None:
+    """Pin the modules, unless this was done before. Without a descriptor for it, they are imported as they are."""
+    global prelude
+    if prelude:
+        return
+    try:
+        fileno = os.memfd_create("meshflow-code")
+        index = _copy(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), _PACKAGE, fileno)
+        start = os.lseek(fileno, 0, os.SEEK_CUR)
+        own_size, own_start = index[__name__][1][0], index[__name__][2]
+        os.write(fileno, marshal.dumps((os.pread(fileno, own_size, own_start), index), 4))
+    except (OSError, KeyError):
+        return
+    path = f"/proc/{os.getpid()}/fd/{fileno}"
+    sys.meta_path.insert(0, _Finder(path, index))
+    prelude = _PRELUDE.format(path=path, start=start)
+
+
+def _copy(folder: str, package: str, fileno: int) -> _Index:
+    index: _Index = {}
+    for entry in os.scandir(folder):
+        stem, _, suffix = entry.name.partition(".")
+        if suffix == "py":
+            source = os.open(entry.path, os.O_RDONLY)
+            try:
+                stamp, start = _stamp(source), os.lseek(fileno, 0, os.SEEK_CUR)
+                os.write(fileno, os.read(source, stamp[0]))
+            finally:
+                os.close(source)
+            index[package if stem == "__init__" else f"{package}.{stem}"] = entry.path, stamp, start
+        elif not suffix and stem not in _LEFT_OUT and entry.is_dir():
+            index |= _copy(entry.path, f"{package}.{stem}", fileno)
+    return index
+
+
+def _stamp(file: str | int) -> tuple[int, int]:
+    state = os.stat(file)
+    return state.st_size, state.st_mtime_ns
+
+
+class _Finder:
+    """Finds the modules in the `index` of the `pin`."""
+
+    def __init__(self, pin: str, index: _Index) -> None:
+        self._pin, self._index = pin, index
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name not in self._index:
+            return None
+        file, stamp, start = self._index[name]
+        try:
+            is_unchanged = _stamp(file) == stamp
+        except OSError:
+            is_unchanged = False
+        loader = SourceFileLoader(name, file) if is_unchanged else _Loader(name, file, self._read(start, stamp[0]))
+        spec = ModuleSpec(name, loader, origin=file)
+        spec.has_location = True
+        if os.path.basename(file) == "__init__.py":
+            spec.submodule_search_locations = [os.path.dirname(file)]
+        return spec
+
+    def _read(self, start: int, size: int) -> bytes:
+        with open(self._pin, "rb") as file:
+            return os.pread(file.fileno(), size, start)
+
+
+class _Loader(SourceFileLoader):
+    """Loads a module from the text that its file had."""
+
+    def __init__(self, name: str, file: str, source: bytes) -> None:
+        super().__init__(name, file)
+        self._source = source
+
+    def get_code(self, fullname: str | None) -> CodeType:
+        return compile(self._source, self.path, "exec", dont_inherit=True)
