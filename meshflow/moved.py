@@ -548,8 +548,12 @@ def new_name(name: str) -> str | None:
 class _Renaming(SourceFileLoader):
     """Loads a module, and adds the earlier names of its definitions."""
 
+    def __init__(self, loader: SourceFileLoader) -> None:
+        super().__init__(loader.name, loader.path)
+        self._loader = loader
+
     def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
+        self._loader.exec_module(module)
         elsewhere = {}
         for entry in _DEFINITIONS[self.name.removeprefix("meshflow.")].split():
             before, _, today = entry.partition(":")
@@ -578,9 +582,10 @@ class EarlierNames:
         if not fullname.startswith("meshflow."):
             return None
         if fullname.removeprefix("meshflow.") in _DEFINITIONS:
-            spec = PathFinder.find_spec(fullname, path)
+            pinned = (each for each in sys.meta_path if type(each).__name__ == "PinnedFinder")
+            spec = next(pinned, PathFinder).find_spec(fullname, path) or PathFinder.find_spec(fullname, path)
             if spec is not None and isinstance(spec.loader, SourceFileLoader):
-                spec.loader = _Renaming(fullname, spec.loader.path)
+                spec.loader = _Renaming(spec.loader)
             return spec
         from importlib.util import find_spec
 

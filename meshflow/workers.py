@@ -172,6 +172,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_output_bytes=limits.max_output_bytes,
             preload=node.preload,
             templates=node.templates,
+            environments=node.environments,
         ),
         "max_shelf_bytes": limits.max_shelf_bytes,
         "on_ready": None,

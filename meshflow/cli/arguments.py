@@ -29,6 +29,13 @@ keep_going_option = click.option(
 )
 
 
+environment_option = click.option(
+    "--environment",
+    metavar="FILE",
+    help="Packages for the tasks: a requirements file, a conda .yml, a folder, `here` (yours) or `node` (any).",
+)
+
+
 def placement_options(function: F) -> F:
     """`[--here] [--pool NAME]`."""
     here = click.option("--here", is_flag=True, help="Start the tasks in this folder, not in those of their nodes.")

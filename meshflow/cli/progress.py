@@ -18,6 +18,7 @@ from meshflow.core.reasons import Reason, sentences
 from meshflow.core.run import notes
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
+from meshflow.session.runs import fit_check
 from meshflow.session.runs.summary import summary_of
 from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
@@ -110,7 +111,7 @@ class Progress:
             if traceback := update.reason.partition("\n")[2]:
                 self._flush()
                 echo(traceback, file=self._err)
-        elif update.word in ("lost", "noted"):
+        elif update.word in ("lost", "noted") and not any(each in update.reason for each in fit_check.told):
             self._print(f"{update.type} {update.name} {self._outcome(update)}", now)
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:

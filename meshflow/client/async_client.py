@@ -207,6 +207,7 @@ class AsyncClient:
         id: str | None = None,
         here: bool = False,
         pool: str | None = None,
+        environment: str | Path | None = None,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload

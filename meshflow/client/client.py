@@ -271,6 +271,7 @@ class Client(Session):
         id: str | None = None,
         here: bool = False,
         pool: str | None = None,
+        environment: str | Path | None = None,
     ) -> RunHandle: ...
 
     @overload
@@ -297,7 +298,8 @@ class Client(Session):
         processes of earlier warm runs of the same code. With `keep_going`, a failure blocks only the tasks behind it.
         With an `id`, the submission is safe to repeat: it returns the run that has this id already, if there is one.
         With `here`, its tasks start in the current folder, and not in those of their nodes. With a `pool`, they run
-        only in the batch jobs of this pool.
+        only in the batch jobs of this pool. `environment` is that of the tasks without their own, as in `NeedOptions`;
+        its path starts in the current folder.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -329,6 +331,7 @@ class Client(Session):
         id: str | None = None,
         here: bool = False,
         pool: str | None = None,
+        environment: str | Path | None = None,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -336,7 +339,9 @@ class Client(Session):
         if misplaced or not isinstance(arguments, Mapping | None):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
-        submission = find_and_pack(self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
+        submission = find_and_pack(
+            self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm, environment=environment
+        )
         return self.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool)
 
     def retry(

@@ -23,25 +23,35 @@ from typing import Any
 
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
-from meshflow.errors import DataStoreValueError, MeshflowError, PickleFailed, StoreUnavailable, WorkflowError
+from meshflow.errors import (
+    DataStoreValueError,
+    MeshflowError,
+    PickleFailed,
+    StoreUnavailable,
+    UsageError,
+    WorkflowError,
+)
 from meshflow.ids import RunId, dag_run_id
 from meshflow.interpreter.process_environment import REMOVED
 from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_needs import HERE, NODE
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.environments import Environments, packing_with
 from meshflow.packing.relative_paths import working_in
 from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pack_dag
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.parts import DATA
+from meshflow.protocol.profile import profile_of
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
@@ -86,6 +96,10 @@ def with_loader(
         return submission.without_data()
     if DATA.encode() in wire.encode_value(submission.arguments):  # A schedule passes no data on to its runs.
         submission = submission.without_data()
+    if deferred and spec.environment:  # Its tasks are not known yet.
+        submission.environments.setting(spec.environment, "", runs_functions=False)
+        with suppress(UsageError):  # It may have another Python.
+            submission.environments.setting(spec.environment, "", runs_functions=True)
     queues = [task.queue for dag in submission.dags.values() for task in dag.spec.tasks]
     queue = "task" if "task" in queues or not queues else queues[0]  # Its nodes have the packages of the workflow.
     code = None
@@ -99,9 +113,18 @@ def with_loader(
         _warn_of_dates(recipe.workflow)
     if deferred:
         task.row = dict.fromkeys(deferred)
-    (loader,) = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code).dags.values()
+    # It imports the script, which needs the packages of the submitter, whatever those of the tasks are.
+    with packing_with(submission.environments if spec.environment in (HERE, NODE) else Environments()):
+        packed = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code)
+    (loader,), software = packed.dags.values(), profile_of(next(iter(submission.dags.values())).spec.profile).software
+    profile = replace(profile_of(loader.spec.profile), software=software).encoded()
     spec = replace(spec, dags=(*spec.dags, LOADER), dag_queues=(*spec.dag_queues, spec.dag_queues[0]), loader=LOADER)
-    return replace(submission, spec=spec, dags={LOADER: replace(loader, spec=replace(loader.spec, result=""))}, data={})
+    return replace(
+        submission,
+        spec=spec,
+        dags={LOADER: replace(loader, spec=replace(loader.spec, result="", profile=profile))},
+        data={},
+    )
 
 
 def _warn_of_dates(workflow: Workflow) -> None:
@@ -121,12 +144,16 @@ class LoadTask(BaseTask):
 
     row: Mapping[str, object] = {}
     """The arguments that differ from run to run. They have their values while it runs."""
+    _environments: Environments | None = None
+    """Their files need not be on the nodes."""
 
     def __init__(self, submission: Submission, recipe: Recipe, variables: Mapping[str, str | None], queue: str) -> None:
         super().__init__(LOADER, queue=queue)
         self._first_arguments = submission.arguments
         self._variables = dict(variables)
         self._folder = recipe.base_folder or current_folder()
+        if submission.environments != Environments():  # Otherwise older nodes can load it.
+            self._environments = submission.environments
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
@@ -139,7 +166,7 @@ class LoadTask(BaseTask):
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
-        with working_in(self._folder), replay_variables(self._variables):
+        with working_in(self._folder), replay_variables(self._variables), packing_with(self._environments):
             result = _for_any_node(self._pack())
         if result.shared_output:
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
@@ -269,7 +296,8 @@ class LoadScript(LoadTask):
             arguments = pickler.loads(self._arguments)
         workflow = Workflow(clear_data_store=self._clears)
         workflow.load_script(script, {**arguments, **self.row})
-        return pack(workflow, warm=self._is_warm, base_folder=self._folder, row=self.row)
+        with packing_with(self._environments):
+            return pack(workflow, warm=self._is_warm, base_folder=self._folder, row=self.row)
 
 
 def main(result_path: str) -> None:

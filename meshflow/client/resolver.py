@@ -17,6 +17,7 @@ from meshflow.config.document import YamlFile, path_of, read_document
 from meshflow.errors import UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing import environments
 from meshflow.packing.relative_paths import rebase_for_retry, relative_path_arguments, working_in
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted
@@ -145,6 +146,7 @@ def prepare(
     deferred: Sequence[str] = (),
     on_load: Callable[[Workflow], None] = lambda _: None,
     connect: "Connect | None" = None,
+    environment: str | Path | None = None,
 ) -> Submission:
     """A packed workflow, ready to be sent. A flow always keeps its data.
 
@@ -154,8 +156,27 @@ def prepare(
         connect: gives a connection, if the workflow can only be a registered one. None: it is not found.
 
     Raises: as `resolve`, `load_script`, `load_flow` and `packing.submission.pack`, and:
-        UsageError: a warm run is asked of a YAML file or a registered flow.
+        UsageError: a warm run is asked of a YAML file or a registered flow, or an environment of a flow of flows.
     """
+    declared = environments.for_run(environment)
+    with environments.packing_with(declared):
+        packed = _prepare(config, workflow, arguments, queue, keep_data, warm, deferred, on_load, connect)
+    if declared.of_run and (packed.has_parts or packed.spec.environment != declared.of_run):
+        raise UsageError(f"{str(workflow)!r} is made of flows, whose tasks must name their environments themselves")
+    return packed
+
+
+def _prepare(
+    config: Config,
+    workflow: Reference,
+    arguments: Mapping[str, Any] | None,
+    queue: str,
+    keep_data: bool,
+    warm: bool,
+    deferred: Sequence[str],
+    on_load: Callable[[Workflow], None],
+    connect: "Connect | None",
+) -> Submission:
     source = resolve(workflow, config)
     match source:
         case Script():

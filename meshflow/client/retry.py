@@ -31,6 +31,7 @@ from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import submission as submissions
 from meshflow.packing.bundles import Bundle
+from meshflow.packing.environments import Environments, packing_with
 from meshflow.packing.relative_paths import rebase_for_retry, working_in
 from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
@@ -207,7 +208,8 @@ class _Reloader:
         submitted = self._submitted()
         with fetched_by(fetcher(self._client, self._old.run)):
             given = {name: self._argument(name) for name in submitted.given} | dict(changes)
-        with working_in(submitted.loaded_in):  # A script may use relative paths.
+        declared = Environments(self._old_spec.environment if self._old_spec else "")
+        with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
             packed = for_nodes(self._pack(submitted, given, changes), self._client.mesh)
         packed = placed_like(packed, self._old_spec, self._client.mesh)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)

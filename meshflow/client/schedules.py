@@ -104,6 +104,7 @@ class Schedules:
         keep_going: bool = False,
         here: bool = False,
         pool: str | None = None,
+        environment: str | None = None,
     ) -> Plan:
         """Run a workflow at all times of a cron expression, from now on. Its script or function runs now, as a check,
         and again at each time.
@@ -116,11 +117,13 @@ class Schedules:
 
         Raises:
             UsageError: the expression, the time zone or `missed` is invalid.
-            Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data`, `keep_going`, `here` and
-                `pool`.
+            Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data`, `keep_going`, `here`,
+                `pool` and `environment`.
         """
         with record_variable_reads() as variables:
-            packed = find_and_pack(self._client, workflow, arguments, queue=queue, keep_data=keep_data)
+            packed = find_and_pack(
+                self._client, workflow, arguments, queue=queue, keep_data=keep_data, environment=environment
+            )
         return self.add_packed(
             cron,
             packed,
@@ -172,6 +175,7 @@ class Schedules:
         keep_going: bool = False,
         here: bool = False,
         pool: str | None = None,
+        environment: str | None = None,
     ) -> Plan:
         """Run a workflow once for each complete file that fits a pattern, such as `/data/raw/$sample.h5`. The
         placeholders become arguments of the run. A node that serves `queue` looks at the folder.
@@ -190,7 +194,7 @@ class Schedules:
         watch = make_watch(files, ready, quiet_for, max_parallel)
         with record_variable_reads() as variables:
             options = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watch)}
-            packed = find_and_pack(self._client, workflow, arguments, **options)
+            packed = find_and_pack(self._client, workflow, arguments, environment=environment, **options)
         return self.watch_packed(
             watch, packed, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool
         )

@@ -38,7 +38,7 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
-from meshflow.protocol.effects import Effect, Emit, Send
+from meshflow.protocol.effects import Compare, Effect, Emit, Send
 from meshflow.protocol.events import (
     MemberDied,
     MemberJoined,
@@ -47,6 +47,7 @@ from meshflow.protocol.events import (
     MemberUpdated,
     OutdatedRefused,
 )
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
@@ -78,9 +79,11 @@ from meshflow.protocol.messages import (
     Wanted,
     Work,
 )
+from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import CreateRun
+from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 
 _MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
@@ -122,6 +125,7 @@ class Node:
         """The reason why the store does not answer, according to the shell; empty while it answers."""
         self.children: tuple[int, ...] = ()
         """The process ids of the task processes, according to the shell."""
+        self.builds: tuple[tuple[Attempt, str], ...] = ()
         self.replicas: tuple[Replica, ...] = ()
         self.replica_problem = ""
         """As in `NodeStatus`, according to the shell."""
@@ -227,6 +231,7 @@ class Node:
             self.replicas,
             self.replica_problem,
             refused=tuple(member for member, at in self._refused.values() if now < at + _REFUSED_S),
+            builds=self.builds,
         )
 
     # --- input ---
@@ -305,7 +310,9 @@ class Node:
             case BlobsNeeded(run=run, values=values):
                 self._worker.needed(run, values)
                 return []
-            case BlobsKept():
+            case AskFit():
+                return [Compare(sender, message)]
+            case BlobsKept() | FitAnswer():
                 return self._runs.reports(sender, message, now)
             case SignalAnswer():
                 return self._worker.signal_answered(message) + self._runs.signal_answered(message)
@@ -389,6 +396,11 @@ class Node:
                 self._worker.output(attempt, chunk)
             case Returned(attempt=attempt, lacks=lacks, started_count=started_count):
                 self._worker.returned(attempt, lacks, started_count)
+
+    def differs(self, job: Job, fit: Fit) -> list[Effect]:
+        """Tell the owner of a job on this node how its packages differ."""
+        owner = self._worker.owner_of(job.attempt)
+        return [Send(owner, FitAnswer(0, job.attempt.run, profile_key(job.profile), fit))] if owner else []
 
     def has_caller(self, client: NodeId) -> bool:
         """Whether this is a client that makes calls on this node, and is not gone."""

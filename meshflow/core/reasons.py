@@ -166,6 +166,8 @@ class Node(NamedTuple):
     is_guest: bool = False
     pools: tuple[PoolOffer, ...] = ()
     """Those whose jobs it submits."""
+    builds: tuple[tuple[str, str], ...] = ()
+    """The names of the tasks that wait for their environment, each with the name of this."""
 
     @property
     def busy_slots(self) -> int:
@@ -314,6 +316,9 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
             return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
             return of_waiting(task, subject, nodes)
+        case State.RUNNING if environment := build_of(task, nodes):
+            text = f"waits while {task.node} makes the environment {environment!r}; its output is in the log"
+            return Reason("running", subject, text, task.started_at)
         case State.RUNNING:
             return Reason("running", subject, f"runs on {task.node}", task.started_at)
         case State.COMPLETED if task.is_reused:
@@ -328,6 +333,12 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
         case _:
             code = "upstream_failed" if task.started_at is None and "failed" in summary else "ended_early"
             return Reason(code, subject, _ended(task.state, summary), task.ended_at)
+
+
+def build_of(task: Task, nodes: Sequence[Node]) -> str:
+    """The environment for which a task that counts as running still waits; empty: there is none."""
+    own = (node.builds for node in nodes if node.builds and node.name == task.node)
+    return next((environment for builds in own for name, environment in builds if name == task.name), "")
 
 
 def _ended(state: State, summary: str) -> str:
@@ -429,14 +440,14 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     groups: dict[tuple[bool, str], _Group] = {}
     codes: dict[tuple[str, str, bool], str] = {}
     delayed = []
-    queued, running = State.QUEUED, State.RUNNING
+    queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
     for task in tasks:
         if task.instances:
             continue
         if task.state is queued and task.next_at is not None:
             delayed.append(task)
         elif task.state is queued or task.state is running:
-            key = (True, task.node) if task.state is running else (False, task.queue)
+            key = (True, task.node + build_of(task, building)) if task.state is running else (False, task.queue)
             if (task.needs or task.at_most_once) and task.state is queued:
                 own = task.queue, task.needs, task.at_most_once
                 key = False, codes.get(own) or codes.setdefault(own, _group_of(task, nodes))

@@ -28,6 +28,7 @@ from meshflow.interpreter.python_version import PYTHON
 from meshflow.passwords import HIDDEN, hide_passwords
 from meshflow.protocol.environment import CONDA, FOLDER, PIP_SECTION, Environment
 from meshflow.protocol.structs import Struct, msgspec
+from meshflow.system import pinned_code
 from meshflow.system.durable_files import replace_file
 
 Log = Callable[[str], None]
@@ -61,7 +62,8 @@ def make_command(environment: Environment, root: Path) -> tuple[list[str], bytes
     """The command and the standard input of a process that calls `make`. It writes the output of the installers to
     stderr, and `Built.to_json` to stdout. If it fails, the last lines of stderr say why. SIGTERM stops it cleanly."""
     encoded = json.dumps(msgspec.to_builtins(environment)).encode()
-    return [sys.executable, "-P", "-m", "meshflow.environments", str(root)], encoded
+    program = pinned_code.prelude + "import runpy; runpy.run_module('meshflow.environments', run_name='__main__')"
+    return [sys.executable, "-P", "-c", program, str(root)], encoded
 
 
 def _links(environment: Environment, root: Path) -> list[Path]:

@@ -12,7 +12,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
-from typing import Protocol
+from typing import Any, Protocol
 
 from meshflow.fingerprints.digest import Describer, digest_of
 from meshflow.interpreter import process_environment
@@ -64,9 +64,11 @@ class Task(Protocol):
 
 
 class Fingerprints:
-    """Computes the fingerprints of tasks with a common context."""
+    """Computes the fingerprints of tasks with a common context. `environment_of` returns the digest of a task's
+    declared environment; empty: it has none."""
 
-    def __init__(self, context: Context | None = None) -> None:
+    def __init__(self, context: Context | None = None, environment_of: Callable[[Any], str] = lambda _: "") -> None:
+        self._environment_of = environment_of
         self._describer = Describer()
         self._context = {name: digest_of(value) for name, value in (context or {}).items()}
         self._salt = repr((PYTHON, sorted(self._context.items())))
@@ -105,16 +107,21 @@ class Fingerprints:
             return fingerprint
         digests = {name: digest[:_DIGITS] for name, digest in self._context.items() if name != CURRENT_FOLDER}
         digests |= {name: self._describer.digest(value)[:_DIGITS] for name, value in parts.items()}
+        digests |= self._environment(task)
         return fingerprint, self._receipts.setdefault(tuple(digests.items()), digests)
 
     def _compute(self, task: Task) -> tuple[str, Ingredients]:
         content = task.made_of()
         ingredients = self._ingredients(task, content) if len(self._cache) < _MAX_EXPLAINED else {}
         lists = OF_LISTS + self._describer.digest(content.pop(LISTS))[:_DIGITS] if LISTS in content else ""
-        return self._describer.digest((self._salt, type(task), list(content.items())))[:_DIGITS] + lists, ingredients
+        parts = [*content.items(), *self._environment(task).items()]
+        return self._describer.digest((self._salt, type(task), parts))[:_DIGITS] + lists, ingredients
+
+    def _environment(self, task: Task) -> dict[str, str]:
+        return {"its environment": digest} if (digest := self._environment_of(task)) else {}
 
     def _ingredients(self, task: Task, content: Mapping[str, object]) -> Ingredients:
-        found = {name: digest.encode() for name, digest in self._context.items()}
+        found = {name: digest.encode() for name, digest in (self._context | self._environment(task)).items()}
         for name, value in task.label_parts(content).items():
             found[name], parts = self._describer.outline(value)
             for index, (label, digest) in enumerate(parts):

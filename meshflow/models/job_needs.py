@@ -1,10 +1,11 @@
-"""The options that say what a task or call needs: `cpus`, `memory`, `gpus`, `duration` and `needs`.
+"""The options that say what a task or call needs: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`.
 
-They are checked where they are written, and become the text of `protocol/resources.py`. They are no part of a
+They are checked where they are written. The amounts become the text of `protocol/resources.py`, and are no part of a
 fingerprint.
 """
 
 import math
+import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import lru_cache
@@ -23,6 +24,9 @@ PerElement: TypeAlias = T | Callable[..., T | None] | None
 _MAX_EXACT = 256
 """After this number of different needs in a map, sizes and times are rounded, because each costs its owner memory."""
 
+HERE, NODE = "here", "node"
+"""The environments that are no paths."""
+
 granted = ""
 """What the node has set aside for the task that runs in this process."""
 
@@ -40,6 +44,32 @@ class NeedOptions(TypedDict, total=False):
     """The time that its node must have left, in seconds or as `"2h"`. Only `timeout` ends a task."""
     needs: PerElement[Mapping[str, int]]
     """Counts of what nodes offer by name, such as `{"detector": 1}`."""
+    environment: "str | os.PathLike[str] | None"
+    """Its packages: a requirements file, a conda `.yml`, or the folder of an environment, beside the script; `"here"`
+    for those of the submitter; or `"node"` for whatever its node has. It is the same for all elements of a map."""
+
+
+class OfWorkflow(str):
+    """The environment that a task has from its workflow function. That of a submission takes its place."""
+
+    __slots__ = ()
+
+
+def environment_name(subject: str, value: object) -> str:
+    """The option `environment` as a text; empty: it is not given.
+
+    Raises:
+        UsageError: it is no path.
+    """
+    if value is None:
+        return ""
+    name = os.fspath(value) if isinstance(value, os.PathLike) else value
+    if not (isinstance(name, str) and name):
+        raise UsageError(
+            f'{subject}: environment is {value!r:.80}, but must be a file or a folder, such as "requirements.txt", '
+            f'or "{HERE}" or "{NODE}"'
+        )
+    return os.path.join(os.curdir, name) if name is not value and name in (HERE, NODE) else name
 
 
 def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -51,10 +81,11 @@ def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any])
     """
     for option in options.keys() - NeedOptions.__annotations__.keys():
         raise TypeError(f"{subject} got an unexpected keyword argument {option!r}")
+    environment_name(subject, options.get("environment"))
     functions = {option: value for option, value in options.items() if callable(value)}
     amounts: dict[str, int] = {}
     for option, value in options.items():
-        if value is not None and option not in functions:
+        if value is not None and option not in functions and option != "environment":
             try:
                 amounts |= named_amounts(value) if option == "needs" else {option: _READERS[option](value)}
             except ValueError as problem:

@@ -13,7 +13,7 @@ from typing import Any, Protocol, Unpack
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.job_needs import NeedOptions, needs_text, split_needs
+from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
 from meshflow.models.job_options import JobOption, JobOptions, validate_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
@@ -60,7 +60,7 @@ _NOT_FINGERPRINTED = frozenset(
         *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
         *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
     )
-) | {"_job_needs", "_job_need_functions"}
+) | {"_job_needs", "_job_need_functions", "_job_environment"}
 
 
 class JobHandle(Protocol):
@@ -113,6 +113,9 @@ class BaseTask:
     _skips_failed = False
     _job_options = JobOptions()
     _job_needs = ""
+    _job_environment = ""
+    _role = "function"
+    """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False
@@ -159,7 +162,7 @@ class BaseTask:
                 made it, and if this node dies, the task may run again.
             always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
             skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
-            **resources: `cpus`, `memory`, `gpus`, `duration` and `needs`, see `NeedOptions`.
+            **resources: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`, see `NeedOptions`.
 
         Raises:
             UsageError: an option is out of its range.
@@ -193,6 +196,8 @@ class BaseTask:
         text, functions = split_needs(f"task {name!r}", timeout, options)
         if text:
             self._job_needs = needs_text(text)
+        if environment := environment_name(f"task {name!r}", options.get("environment")):
+            self._job_environment = environment
         if functions:
             self._job_need_functions = functions
 

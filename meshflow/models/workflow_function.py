@@ -23,7 +23,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.dag import Dag
-from meshflow.models.job_needs import NeedOptions
+from meshflow.models.job_needs import NeedOptions, OfWorkflow, environment_name
 from meshflow.models.named_fields import resolve_field_types
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.return_task import as_one_result
@@ -176,6 +176,8 @@ def _checked_defaults(name: str, defaults: Mapping[str, Any]) -> Mapping[str, An
         if option not in known:
             raise TypeError(f"workflows have no option {option!r}; there are name, warm, {', '.join(known)}")
     BaseTask(name, **{option: value for option, value in defaults.items() if option not in _FILE_DEFAULTS})
+    if environment := environment_name(name, defaults.get("environment")):
+        return {**defaults, "environment": OfWorkflow(environment)}
     return defaults
 
 

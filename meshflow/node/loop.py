@@ -36,6 +36,7 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
+    Compare,
     DropBlobs,
     Effect,
     Emit,
@@ -56,6 +57,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES
 from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
+from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
     NOTEBOOKS,
@@ -70,6 +72,7 @@ from meshflow.protocol.requests import (
     SetFields,
     WriteOutput,
 )
+from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.store.value_files import ValueFiles
@@ -229,7 +232,7 @@ class NodeLoop:
         if now >= self._poll_at:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
-            self.node.children = self._supervisor.process_ids
+            self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
             for poll in self.pollers:
                 poll()
         self._perform(self.node.flush(now))
@@ -329,6 +332,8 @@ class NodeLoop:
                     self._blobs.put_all_into_store(run, keys, partial(self._blobs_saved, number))
                 case FetchBlobs(run=run, values=values):
                     self._blobs.fetch_ahead(run, values)
+                case Compare(to=to, question=question):
+                    self._compare(to, question)
                 case DropBlobs(run=run, keys=keys):
                     self._blobs.drop(run, keys)
 
@@ -388,6 +393,18 @@ class NodeLoop:
 
         self._fetching[job.attempt] = None
         self._blobs.get(job, fetched)
+
+    def _compare(self, to: NodeId, question: AskFit) -> None:
+        def answer(fit: Fit) -> None:
+            self._perform([Send(to, FitAnswer(question.number, question.run, profile_key(question.profile), fit))])
+            self._wake()
+
+        self._supervisor.compare(question.run, question.profile, answer)
+
+    def differs(self, job: Job, fit: Fit) -> None:
+        """The packages for a job differ from those of its submitter."""
+        self._perform(self.node.differs(job, fit))
+        self._wake()
 
     def _recall(self, attempts: Sequence[Attempt]) -> None:
         returned = [attempt for attempt in attempts if attempt in self._fetching]

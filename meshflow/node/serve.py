@@ -30,6 +30,7 @@ from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.errors import MeshflowError, PeerError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
+from meshflow.interpreter.installed_packages import installed
 from meshflow.network.address import addresses_to_try, parse_address, resolve
 from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
@@ -358,6 +359,7 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
         mesh=options.mesh,
         build=BUILD,
         resources=resources,
+        software=installed().digest,
     )
 
 

@@ -26,12 +26,13 @@ from hashlib import blake2b
 from itertools import repeat
 from typing import Any
 
-from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.interpreter import process_environment
+from meshflow.errors import PickleFailed, UsageError, WorkflowImportError
+from meshflow.interpreter import misfit, process_environment
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
 from meshflow.models.task_series import NAME, find_series
 from meshflow.packing.copies import code_factory, is_simple, task_factory
+from meshflow.packing.environments import Setting
 from meshflow.pickling import class_states, random_streams, run_data
 from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.pickler import (
@@ -65,6 +66,9 @@ _LARGE_MAP_BYTES = 2048
 _BOUND: Any = 3
 """The key which says that the tasks must not start in another folder than `FOLDER`."""
 
+_DECLARED: Any = 4
+"""The key for the digest of the declared environment of its tasks."""
+
 _DIGEST_BYTES = 16
 
 _REFERENCE_BYTES = 8
@@ -78,6 +82,12 @@ _BUNDLE_BYTES = 64 * 1024
 for the first task of a bundle."""
 
 
+class EnvironmentDigest(str):
+    """Versions that would ignore a declared environment lack this class, and so cannot load the bundle."""
+
+    __slots__ = ()
+
+
 def pack_tasks(
     tasks: Sequence[Named],
     *,
@@ -88,11 +98,13 @@ def pack_tasks(
     references: References | None = None,
     fingerprints: Mapping[str, object] | None = None,
     series: Sequence[range] = (),
+    setting_of: Callable[[Named], Setting] = lambda _: Setting(),
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
     and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are
     those of the tasks with `cache`, by name. `series` is the result of `find_series`, if the caller has it.
+    Tasks share a bundle only if `setting_of` is the same for them.
 
     The names of the tasks must be unique.
 
@@ -103,7 +115,8 @@ def pack_tasks(
     bundles: dict[str, bytes] = {}
     names = [task.name for task in tasks]
     instances: dict[str, bytes] = {}
-    for code, first, group in _group_by_code(tasks, names, series or find_series(tasks, names), instances):
+    series = series or find_series(tasks, names)
+    for code, first, group in _group_by_code(tasks, names, series, instances, setting_of):
         shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
             content: dict[Any, object] = {}
@@ -119,6 +132,8 @@ def pack_tasks(
                 content[""] = dict(environment)
             if library_settings:
                 content[_SETTINGS] = dict(library_settings)
+            if declared := setting_of(first).digest:
+                content[_DECLARED] = EnvironmentDigest(declared)
             bundle = dump_simple((PYTHON, shared, content))
             bundles[digest := _digest_of(bundle)] = bundle
             for indices, _ in members:
@@ -160,6 +175,9 @@ class Bundle:
         self._fingerprints: Any = self._tasks.pop(_FINGERPRINTS, {})
         instances: Any = self._tasks.pop(_INSTANCES, {})
         self._instances: dict[str, bytes] = instances
+        declared: Any = self._tasks.pop(_DECLARED, "")
+        if declared and importer.provider is not None and not misfit.is_in_environment(declared):
+            raise UsageError("the node that manages this run is too old for environment=; upgrade it, and retry")
         self._last_code: Sequence[object] = ()
         self._environment: Any = self._tasks.pop("", {})
         self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})
@@ -293,6 +311,7 @@ def _group_by_code(
     names: Sequence[str],
     series: Sequence[range],
     instances: dict[str, bytes],
+    setting_of: Callable[[Named], Setting],
     shared: Collection[int] = (),
 ) -> list[tuple[list[object], Named, _Members]]:
     """The pickled tasks, in groups that use the same functions and classes. Each group has this code, its first task,
@@ -302,7 +321,7 @@ def _group_by_code(
     has the `id` of these, if they are known already."""
     pickler = TaskPickler(run_data.Output())
     users = Counter[int]()
-    groups: dict[tuple[int, ...], tuple[list[object], Named, _Members]] = {}
+    groups: dict[tuple[object, ...], tuple[list[object], Named, _Members]] = {}
     for indices in series:
         is_series = len(indices) > 1 and is_simple(type(tasks[indices[0]]))
         for index in indices[:1] if is_series else indices:
@@ -323,14 +342,14 @@ def _group_by_code(
                     instances[names[index]] = slim
                 pickler.generators.clear()
             # The ids stay unique because the groups keep the code alive.
-            members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, []))[2]
+            members = groups.setdefault((setting_of(task), *map(id, pickler.code)), (pickler.code, task, []))[2]
             members.append((range(index, index + 1), data))
             if is_series:
                 members.append((indices[1:], (data, NAME)))
             if size_bytes > _BUNDLE_BYTES:  # The memo has grown, and clearing it would take long.
                 pickler = TaskPickler(run_data.Output())
     if not shared and (found := {each for each, count in users.items() if count > 1}):
-        return _group_by_code(tasks, names, series, instances, found)
+        return _group_by_code(tasks, names, series, instances, setting_of, found)
     return list(groups.values())
 
 

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any
 
 from meshflow.errors import MeshflowError
-from meshflow.interpreter import python_version
+from meshflow.interpreter import misfit, python_version
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
@@ -60,6 +60,9 @@ MAX_RESULT_BYTES = 1024 * 1024
 limited."""
 _PACKED = buffers.pack(values=(b"",))[0][:1]
 """The first byte of packed values. No pickle begins with it."""
+UNLOADABLE, MISSES_PACKAGE = "the function cannot be loaded: ", "a package is missing: "
+"""The beginnings of the messages of errors that come from the packages of a node."""
+
 FORK_S = 40e-6
 """No process can be started in less time, so after a shorter task or call there is no need to look for new processes:
 to fork the smallest program takes longer, and Python takes ten times as long."""
@@ -237,6 +240,12 @@ def load_results(results: Iterable[Any], *, is_own: bool = True) -> Iterator[tup
             raise TypeError(f"{type(result).__name__} instead of bytes")
 
 
+def handed_back(result: object, *, may_repeat: bool) -> str:
+    """The error in a result, if another node may succeed with the call; otherwise empty."""
+    marks = (UNLOADABLE, MISSES_PACKAGE) if may_repeat else UNLOADABLE
+    return result[1] if type(result) is list and result[1].startswith(marks) else ""
+
+
 class Callee:
     """One function inside a task process, and its calls. All exceptions of a call are sent to the caller, except
     `Terminated`."""
@@ -261,7 +270,7 @@ class Callee:
         except Terminated:
             raise
         except BaseException as exc:  # Also SystemExit, as in `_call`.
-            self._function, self._problem = None, _dump_error(exc)
+            self._function, self._problem = None, _dump_error(exc, UNLOADABLE * misfit.cannot_load(exc))
         self._streams = [*random_streams.code_streams]
 
     def _prepare_process(self) -> None:
@@ -378,19 +387,24 @@ def _call(
         from meshflow.system.process_tree import await_sigterm_after  # Callers need none.
 
         await_sigterm_after(_summary(exc))
-        return _dump_error(exc)
+        return _dump_error(exc, MISSES_PACKAGE * misfit.misses_package(exc))
 
 
-def _dump_error(exc: BaseException) -> _Error:
-    """The exception if it can be pickled and created again, its message, and its traceback, beginning with the user's
-    code."""
+def _dump_error(exc: BaseException, mark: str = "") -> _Error:
+    """The exception if it can be pickled and created again, its message after the `mark`, and its traceback, beginning
+    with the user's code."""
+    place = misfit.place()
+    if place:
+        with suppress(*_USER_ERRORS):  # The error may be a frozen dataclass.
+            exc.add_note(place)
+    where = f"on node {misfit.node_name!r}\n" if misfit.node_name and not place else ""
     trace = exc.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         trace = trace.tb_next
     error: _Error = [
         _pickle_error(exc),
-        _escape_surrogates(_summary(exc)),
-        _escape_surrogates(_format_traceback(exc, trace)),
+        _escape_surrogates(mark + _summary(exc)),
+        _escape_surrogates(where + _format_traceback(exc, trace)),
     ]
     traceback.clear_frames(trace)  # Their variables may be open files.
     return error

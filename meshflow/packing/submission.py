@@ -26,10 +26,13 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode_argument, is_field_name
 from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments
+from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
+from meshflow.packing.environments import Environments, Setting
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
 from meshflow.pickling import pickler, run_data
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
+from meshflow.protocol.profile import Profile
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources import profiling, program
@@ -75,6 +78,7 @@ class Submission:
     """The large data that was left out of `dags` and `arguments`, by key (`pickling/run_data.py`)."""
     repickle: Callable[[], _Pickles] | None = field(default=None, compare=False, repr=False)
     """Makes these two again."""
+    environments: Environments = field(default_factory=Environments, compare=False, repr=False)
 
     def without_data(self) -> "Submission":
         """The same with all data in its pickles. Raises PickleFailed or DataStoreValueError if they are too large."""
@@ -153,7 +157,7 @@ def pack(
     document, data = workflow.parameters.document(given), run_data.RunData()
     with run_data.collected(data):
         native = {name: encode_argument(value, name) for name, value in document.items()}
-    persist = not workflow.clear_data_store
+    persist, declared = not workflow.clear_data_store, environments.chosen()
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
@@ -163,7 +167,7 @@ def pack(
             environment = {**program_code.environment, **code.environment}
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
         define = partial(
-            _definition, workflow.name, max_bytes=max_bytes, persist=persist, code=code, folder=base_folder
+            _definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code, folder=base_folder
         )
         with run_data.collected(data):
             definitions = {name: define(dag) for name, dag in dags.items()}
@@ -173,11 +177,11 @@ def pack(
         with working_in(base_folder), import_context():
             return {name: define(dag) for name, dag in dags.items()}, plain
 
-    spec = _spec(workflow, dags, [*given, *deferred], code, base_folder)
+    spec = replace(_spec(workflow, dags, [*given, *deferred], code, base_folder), environment=declared.of_run)
     recipe = Recipe(workflow, given, base_folder, code)
     shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
     source = code.snapshot, code.script, recipe, code.origin, import_context
-    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle)
+    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle, declared)
 
 
 def _spec(
@@ -263,16 +267,17 @@ def pack_dag(
         )
     code = code or CodeSource(None, None, {})
     _check_dags(name, [dag], {})
-    data = run_data.RunData()
+    data, declared = run_data.RunData(), environments.chosen()
 
     def pickles() -> _Pickles:
-        return {dag.name: _definition(name, dag, max_bytes, True, code, folder)}, {}
+        return {dag.name: _definition(name, declared, dag, max_bytes, True, code, folder)}, {}
 
     with run_data.collected(None if function is None else data):
         dags, _ = pickles()
     imported = _imported_paths(code)
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False, imported=imported)
-    return Submission(spec, dags, {}, snapshot=code.snapshot, data=data.blobs, repickle=pickles)
+    spec = replace(spec, environment=declared.of_run)
+    return Submission(spec, dags, {}, snapshot=code.snapshot, data=data.blobs, repickle=pickles, environments=declared)
 
 
 def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
@@ -291,15 +296,16 @@ def _check_dags(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any
 
 
 def _definition(
-    workflow_name: str, dag: Dag, max_bytes: int, persist: bool, code: CodeSource, folder: str
+    workflow_name: str, declared: Environments, dag: Dag, max_bytes: int, persist: bool, code: CodeSource, folder: str
 ) -> DagDefinition:
     """The tasks start in `folder`, unless the script has changed to another one."""
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
     if folder and not imported_in:
         code = code._replace(environment={**code.environment, FOLDER: folder})
-    references, fingerprints = profiling.References(is_warm=code.is_warm), Fingerprints(_context(code))
-    tasks = dag.tasks
+    references, tasks = profiling.References(is_warm=code.is_warm), dag.tasks
     series = find_series(tasks, [task.name for task in tasks])
+    setting_of = declared.settings_of([tasks[each[0]] for each in series], program.folder_of(code.script))
+    fingerprints = Fingerprints(_context(code), lambda task: setting_of(task).digest)
     digests, payloads = pack_tasks(
         tasks,
         max_bytes=max_bytes,
@@ -309,10 +315,18 @@ def _definition(
         references=references,
         fingerprints={each.name: fingerprints.for_cache(each) for each in tasks if each.job_options.cache},
         series=series,
+        setting_of=setting_of,
     )
     is_complete = code.snapshot is not None and not code.snapshot.left_out
     spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)
-    return DagDefinition(replace(spec, profile=_profile(workflow_name, references, code, imported_in)), payloads)
+    profile = _profile(workflow_name, references, code, imported_in)
+    others: dict[Setting, dict[str, None]] = {}
+    for each in series:
+        if (setting := setting_of(tasks[each[0]])) != Setting():
+            others.setdefault(setting, {}).update(dict.fromkeys(digests[each.start : each.stop]))
+    own = [(setting.applied(profile), codes) for setting, codes in others.items()]
+    other_profiles = tuple([(each.encoded(), (*codes,)) for each, codes in own if each != profile])
+    return DagDefinition(replace(spec, profile=profile.encoded(), other_profiles=other_profiles), payloads)
 
 
 def _context(code: CodeSource) -> dict[str, object]:
@@ -328,7 +342,7 @@ def _context(code: CodeSource) -> dict[str, object]:
     return {**context, **variables_context(variables), **built, **side_effects_context(modules)}
 
 
-def _profile(workflow_name: str, references: profiling.References, code: CodeSource, imported_in: bytes) -> bytes:
+def _profile(workflow_name: str, references: profiling.References, code: CodeSource, imported_in: bytes) -> Profile:
     variables = {os.fsencode(name): os.fsencode(text) for name, text in code.environment.items()}
     folder = variables.pop(FOLDER.encode(), b"")
     removed = dict.fromkeys(filter(None, variables.pop(process_environment.REMOVED.encode(), b"").split(b"=")))
@@ -343,4 +357,4 @@ def _profile(workflow_name: str, references: profiling.References, code: CodeSou
         has_file = code.origin is not None and code.origin.file
         sent = settings.dump(code.settings)
         warm = profiling.digest(code.origin, own, folder, sent, () if has_file else references.pickles)
-    return replace(found, folder=imported_in, warm=warm).encoded()
+    return replace(found, folder=imported_in, warm=warm)

@@ -64,6 +64,9 @@ _FRAMES = (pickle.FRAME, pickle.PROTO + bytes([PROTOCOL]) + pickle.FRAME)
 referenced_modules: set[str] = set()
 """The modules of functions and classes that were pickled by their names in this process."""
 
+sent_modules: set[str] = set()
+"""The names of modules that were pickled themselves, as the globals of functions are."""
+
 referenced_names: set[str] = set()
 """Names in the code that was pickled by value, among them those of modules that it imports."""
 
@@ -327,11 +330,13 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return store
         if manager_proxies.is_proxy(obj):
             return manager_proxies.reduce_proxy(obj)
-        if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := reducers.reduce_module(obj)):
-            return found
-        if isinstance(obj, ModuleType) and sys.modules.get(obj.__name__) is not obj:
-            content = {name: value for name, value in vars(obj).items() if name not in _NOT_SHIPPED}
-            return (ModuleType, (obj.__name__,), content)
+        if isinstance(obj, ModuleType):
+            if type(obj) is not ModuleType and (found := reducers.reduce_module(obj)):
+                return found
+            if sys.modules.get(obj.__name__) is not obj:
+                content = {name: value for name, value in vars(obj).items() if name not in _NOT_SHIPPED}
+                return (ModuleType, (obj.__name__,), content)
+            sent_modules.add(obj.__name__)
         if isinstance(obj, type) and lacks_id(obj):
             guard_classes()
             class_states.local_classes.add(obj)

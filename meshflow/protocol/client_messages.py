@@ -114,6 +114,8 @@ class NodeStatus(Struct, tag=24):
     """The jobs of `waiting` as queue, needs and number; empty unless this was asked for."""
     refused: tuple[Member, ...] = ()
     """The outdated nodes that have lately tried to join."""
+    builds: tuple[tuple[Attempt, str], ...] = ()
+    """Those of `running` that wait for their environment, each with the name of this."""
 
 
 class Drain(Struct, tag=25):

@@ -7,6 +7,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Request
+from meshflow.protocol.software import AskFit
 from meshflow.protocol.structs import Struct
 
 
@@ -114,6 +115,13 @@ class Forget(Struct):
     peer: NodeId
 
 
+class Compare(Struct):
+    """Find out how well this node fits, and send the answer."""
+
+    to: NodeId
+    question: AskFit
+
+
 Effect = (
     Send
     | SendTo
@@ -129,4 +137,5 @@ Effect = (
     | SaveBlobs
     | Emit
     | Forget
+    | Compare
 )

@@ -223,6 +223,17 @@ class DagSpec(Struct, tag=82):
     """In a retry: the mapped tasks whose instances look for a result of the old run (`core/retry/elements.py`)."""
     forced: tuple[str, ...] = ()
     """In a retry: the tasks that must run even if the cache has their results."""
+    other_profiles: tuple[tuple[bytes, tuple[str, ...]], ...] = ()
+    """Those that some tasks have in place of `profile`, each with the digests of their payloads."""
+
+    @property
+    def profiles(self) -> dict[bytes, dict[str, None]]:
+        """The profiles of its tasks, each with their queues."""
+        others = {code: profile for profile, codes in self.other_profiles for code in codes}
+        found: dict[bytes, dict[str, None]] = {}
+        for task in self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks:
+            found.setdefault(others.get(task.payload, self.profile), {})[task.queue] = None
+        return found
 
     @property
     def has_needs(self) -> bool:
@@ -283,6 +294,8 @@ class WorkflowSpec(Struct, tag=83):
     """The paths in the snapshot of the script and of the modules that it had imported; None: they are unknown."""
     placement: Placement | None = None
     """None: the run is of an earlier version."""
+    environment: str = ""
+    """The one that was named for the whole run (`packing/environments.py`), which a retry keeps."""
 
 
 class DagDefinition(Struct, tag=84):

@@ -42,6 +42,7 @@ class FlatJob(Struct, tag=45):
     needs: str = ""
     max_inline_bytes: int = 0
     code_data: bytes = b""
+    refused_grade: int = 0
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -65,7 +66,7 @@ def flatten(job: Job) -> FlatJob:
 def job_row(job: Job) -> tuple[Any, ...]:
     """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    return row if row[-2] or row[-1] else row[:-2] if job.needs else row[:-3]
+    return row if any(row[-3:]) else row[:-3] if job.needs else row[:-4]
 
 
 def unflatten(flat: FlatJob) -> Job:

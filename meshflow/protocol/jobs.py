@@ -41,6 +41,8 @@ class _Job(Struct, kw_only=True, tag_field="kind"):
     """What its code needs of its process (`profile.py`); empty: it is unknown."""
     needs: str = ""
     """What its node has booked for it (`resources.py`); empty: one slot. Packs, chains and leases have none."""
+    refused_grade: int = 0
+    """The node returns the job if its fit has at least this grade (`software.py`); 0: it runs the job anyway."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
@@ -178,6 +180,7 @@ class GroupJob(_DagJob, kw_only=True):
             name=self.more_names[place - 1] if place else self.name,
             queue=self.queue,
             profile=self.profile,
+            refused_grade=self.refused_grade,
             workflow=self.workflow,
             payload=self.payload,
             inputs=self.inputs,

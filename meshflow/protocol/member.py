@@ -88,6 +88,8 @@ class Member(Struct, tag=46):
     """Those whose jobs it submits."""
     further_hosts: tuple[str, ...] = ()
     """The other numeric addresses of its host, if it listens on all interfaces. The port is that of `address`."""
+    software: str = ""
+    """A digest of the packages that it had at its start (`software.py`)."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -27,6 +27,7 @@ from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piec
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.software import AskFit, FitAnswer
 from meshflow.protocol.structs import Struct, field, untag
 
 # --- membership: who is here (membership.py, gossip.py) ---
@@ -206,6 +207,8 @@ class Finished(Struct, tag=40):
     """Whether it has failed for lack of memory. `usage` has its peak."""
     kept: tuple[TaskEnded, ...] = ()
     """The ends of the instances whose receipts hold, each with the number of its row as its `task`."""
+    is_unloadable: bool = False
+    """Whether it has failed because this node lacks its packages or its environment, so that another may run it."""
 
 
 class Completed(Struct, tag=49):
@@ -380,4 +383,6 @@ Message = (
     | KeyspaceMessage
     | AskToSave
     | Piece
+    | AskFit
+    | FitAnswer
 )

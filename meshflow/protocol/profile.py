@@ -1,16 +1,43 @@
 """What the code of a job needs of its task process. The client describes it, because nodes cannot look into pickles.
 
-A profile only saves time: a job gives the same result in a process that was made without it. So owners pass it on as
-opaque bytes, and a node ignores one that it cannot read.
+Its imports only save time: a job gives the same result in a process that was made without them. Its `software` and
+`environment` choose the Python of that process. Owners pass it on as opaque bytes.
 """
 
 from functools import lru_cache
+from hashlib import blake2b
+from typing import NamedTuple
 
 from meshflow.protocol import wire
-from meshflow.protocol.structs import Struct, field, msgspec
+from meshflow.protocol.environment import Environment
+from meshflow.protocol.software import Software
+from meshflow.protocol.structs import Struct, field, msgspec, replace
 
 MAX_BYTES = 16 * 1024
-"""Each job contains the profile, so a larger one is not sent."""
+"""Each job contains the profile, so larger imports and variables are not sent."""
+
+ACTIVATED_PYTHON = "MESHFLOW_TASK_PYTHON"
+"""The variable that names the Python of a task's declared environment, if this has one."""
+
+ACTIVATED = "MESHFLOW_TASK_ACTIVATED"
+"""The variable that names those which the activation of this environment has set."""
+
+
+class Interpreter(NamedTuple):
+    """How the task processes for some jobs differ from those of their node."""
+
+    state: str
+    """Changes when other packages are installed."""
+    variables: tuple[tuple[str, str], ...]
+    """Those with an empty text are removed."""
+    python: str = ""
+    """Empty: that of the node."""
+    folders: tuple[str, ...] = ()
+    """Where it searches for packages."""
+    links: str = ""
+    """The folder for the packages that it borrows (`processes/runner/other_python.py`)."""
+    prelude: str = ""
+    """With this, it finds the MeshFlow of the node (`system/pinned_code.py`)."""
 
 
 class Profile(Struct):
@@ -27,11 +54,18 @@ class Profile(Struct):
     such imports, so these must not be made in advance."""
     warm: str = ""
     """Runs with the same text may use each other's processes. Empty: the run has its own."""
+    software: Software | None = None
+    """None: any packages will do."""
+    environment: Environment | None = None
+    runs_functions: bool = False
+    """Whether the Python of that environment runs the job. Otherwise it is only activated."""
+    interpreter: Interpreter | None = None
+    """The choice of the node, which is never sent. None: its own Python."""
 
     def encoded(self) -> bytes:
         """The bytes for `profile_of`."""
-        data = wire.write(self)
-        return data if len(data) <= MAX_BYTES else wire.write(Profile(warm=self.warm))
+        is_large = len(wire.write((self.modules, self.variables))) > MAX_BYTES
+        return wire.write(replace(self, modules=(), variables={}, kind="") if is_large else self)
 
 
 NO_PROFILE = Profile()
@@ -43,7 +77,13 @@ _DECODER = msgspec.msgpack.Decoder(Profile)
 def profile_of(data: bytes) -> Profile:
     """The profile in these bytes; an empty one if there is none."""
     try:
-        profile: Profile = _DECODER.decode(data) if 0 < len(data) <= MAX_BYTES else NO_PROFILE
+        profile: Profile = _DECODER.decode(data) if data else NO_PROFILE
     except (msgspec.MsgspecError, ValueError):
         return NO_PROFILE
-    return profile
+    return profile if profile.interpreter is None else NO_PROFILE
+
+
+@lru_cache(maxsize=64)
+def profile_key(data: bytes) -> str:
+    """A short name for these bytes."""
+    return blake2b(data, digest_size=8).hexdigest()

@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import run_import_hooks
-from meshflow.interpreter.loaded_modules import INSTALLED, module_paths, spec_of, variable
+from meshflow.interpreter.loaded_modules import INSTALLED, module_paths, spec_of
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 
 _MAIN = "__main__"
 
-_PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "AttributeError", "TypeError", "WorkflowImportError")
-"""Errors that can be the result of different installed packages."""
+_PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "WorkflowImportError")
+"""Errors that can be the result of a missing package."""
 _RELATIVE = re.compile(r"'([^'/][^']*)'(?: \(.*\))?$")
 _NO_FILE = "FileNotFoundError"
 _MISSING = re.compile(r"No module named '(\w+)")
@@ -244,17 +244,7 @@ def failure_hint(reason: str) -> str:
     for path in origin.left_out:
         if f"{os.path.basename(path)}: cannot open shared object" in reason and not path.endswith("/"):
             return f"{path} is too large, or too far from its module, to be taken along; install it on the nodes"
-    if missing := _MISSING.search(reason):
-        return _missing_module_hint(missing[1], origin)
-    local_versions = {
-        name: variable(sys.modules.get(name), "__version__") or version for name, version in origin.installed
-    }
-    others = [
-        f"{name} {local_versions[name]}, not {version}"
-        for name, version in origin.installed
-        if local_versions[name] != version
-    ]
-    return f"where the run was submitted there were other versions: this node has {', '.join(others)}" if others else ""
+    return _missing_module_hint(missing[1], origin) if (missing := _MISSING.search(reason)) else ""
 
 
 def _missing_module_hint(name: str, origin: Origin) -> str:

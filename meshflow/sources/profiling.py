@@ -22,12 +22,15 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LongLivedPickler
 from meshflow.pickling.pickler import PROTOCOL
 from meshflow.pickling.run_data import Output
 from meshflow.protocol.profile import Profile
+from meshflow.protocol.software import Role
+from meshflow.protocol.structs import replace
 from meshflow.sources.snapshot import Snapshot
 
 _DIGEST_BYTES = 12
@@ -111,6 +114,7 @@ def profile(
     modules = {each: None for each in references.modules if each.partition(".")[0] != "meshflow"}
     first: list[str] = []
     reached = list(modules)
+    needed: list[str] = []
     sources: list[_Source] = []
     for file, names in {**dict.fromkeys([script] if script else [], ()), **references.names}.items():
         if is_installed(file):
@@ -122,7 +126,8 @@ def profile(
         sources.append(source := _source(text))
         used = {*names, *(each.partition(".")[0] for each in (*names, *modules))}
         first += [each for each in source.top_level if file == script or each.partition(".")[0] in used]
-        reached += source.imports
+        reached += source.imports if text else names
+        needed += [each for each in source.imports if each.partition(".")[0] in used]
     versions = {} if snapshot is None else {path: snapshot.digests[inside] for inside, path in snapshot.paths.items()}
 
     def loaded_source(name: str) -> _Source | None:
@@ -139,7 +144,19 @@ def profile(
         each for each in modules if each not in packages and not each.startswith(prefixes) and _is_package(each)
     ]
     is_learning = bool(name) and not any(source.prepares_later for source in sources)
-    return Profile(tuple(packages), dict(variables), kind=digest(name, sources) if is_learning else "")
+    software = software_for(needed=[*needed, *_import_order(modules, loaded_source)], possible=reached)
+    return Profile(
+        tuple(packages), dict(variables), kind=digest(name, sources) if is_learning else "", software=software
+    )
+
+
+def with_packages(found: Profile, names: Iterable[str]) -> Profile:
+    """The profile for code that may also import the modules with these names. It is the same object if that changes
+    nothing."""
+    packages = found.software.packages if found.software else ()
+    needed = [each.module for each in packages if each.role is Role.NEEDED]
+    software = software_for(needed, [*names, *(each.module for each in packages)])
+    return found if software == found.software else replace(found, software=software)
 
 
 def digest(*parts: object) -> str:

@@ -23,6 +23,7 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of
 from meshflow.interpreter.process_environment import ProcessEnvironment, changed_variables, environment
 from meshflow.pickling import pickler
+from meshflow.protocol.profile import Profile
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
@@ -129,6 +130,11 @@ def name() -> str:
 def library_settings() -> dict[str, object]:
     """The settings of libraries and the seeds that this program has made."""
     return settings.program_settings(is_launched=is_launched())
+
+
+def folder_of(script: str = "") -> str:
+    """The folder of this script, or else of the program's; empty: it has none, so the current one counts."""
+    return os.path.dirname(script or ("" if is_launched() else _script() or ""))
 
 
 def is_launched() -> bool:
@@ -264,7 +270,10 @@ class ProgramCode:
         self._trailer_fields: tuple[Origin | None, ProcessEnvironment] = None, ProcessEnvironment({}, [])
         """What is in it, besides the values in modules."""
         self.values = ProgramValues(())
-        self._profile: bytes | None = None
+        self._profile: Profile | None = None
+        self._foreign: set[str] = set()
+        """The installed packages that its own modules import."""
+        self._sent_count = 0
         self._variables = b""
         """The trailer for installed functions."""
         self._environment: dict[bytes, bytes] = {}
@@ -274,9 +283,10 @@ class ProgramCode:
         self._stamp: _SnapshotStamp | None = None
         self._lock = threading.Lock()
 
-    def profile(self, function: object) -> bytes:
-        """The profile of the program's calls. It follows from the first function, because a process stays with the
-        program. Nodes learn only from a script, whose later functions are known too."""
+    def profile(self, function: object) -> Profile:
+        """The profile of the program's calls. Its imports follow from the first function, because a process stays with
+        the program. Nodes learn only from a script, whose later functions are known too. Its software grows with
+        all that the program sends."""
         if self._profile is None:
             references = profiling.References()
             with suppress(Exception):  # The call will report it.
@@ -289,7 +299,10 @@ class ProgramCode:
             call_profile = profiling.profile(references, name() if script else "", changed_variables(), snapshot=found)
             with suppress(FileNotFoundError):  # The folder has been removed.
                 call_profile = replace(call_profile, folder=os.getcwdb())
-            self._profile = call_profile.encoded()
+            self._profile = call_profile
+        sent = pickler.referenced_modules, pickler.sent_modules, pickler.referenced_names, self._foreign
+        if (count := sum(map(len, sent))) != self._sent_count:
+            self._sent_count, self._profile = count, profiling.with_packages(self._profile, set[str]().union(*sent))
         return self._profile
 
     def cached_trailer(self, function: object) -> bytes | None:
@@ -376,6 +389,7 @@ class ProgramCode:
         found, origin = _snapshot(modules, include_all=False, pinned=_pinned_modules.as_loaded())
         if found is not None:
             _pinned_modules.pin(found)
+            self._foreign = self._foreign.union(found.foreign)
         now, is_same_snapshot = time.monotonic(), found is not None and found.name == self._saved
         if found is not None and (not is_same_snapshot or now > self._saved_until):
             try:

@@ -56,6 +56,8 @@ class Snapshot:
     """Files that may have changed on disk, by their original paths."""
     imported: tuple[str, ...] = ()
     """The paths of the script, and of the modules that it needs and that were imported when the snapshot was taken."""
+    foreign: tuple[str, ...] = ()
+    """The top-level modules that the code imports anywhere, and that are not in it."""
 
     def relative_path(self, path: Path) -> str:
         """The path of a file in the snapshot; empty: it is not there."""

@@ -221,9 +221,11 @@ class _SnapshotBuilder:
         versions = [(name, variable(sys.modules.get(name), "__version__")) for name in names]
         # As plain texts: that of torch is of a subclass.
         installed = tuple((name, "".join(text)) for name, text in versions if isinstance(text, str))
-        return self._snapshot(installed, tuple(dict.fromkeys(places)))
+        return self._snapshot(installed, tuple(dict.fromkeys(places)), tuple(names))
 
-    def _snapshot(self, installed: tuple[tuple[str, str], ...], imported: tuple[str, ...]) -> Snapshot:
+    def _snapshot(
+        self, installed: tuple[tuple[str, str], ...], imported: tuple[str, ...], foreign: tuple[str, ...]
+    ) -> Snapshot:
         ordered = sorted(self._files.values())
         name = blake2b(digest_size=_NAME_BYTES)
         for inside, digest, _ in ordered:
@@ -238,6 +240,7 @@ class _SnapshotBuilder:
             installed,
             self._pinned,
             imported,
+            foreign,
         )
 
     def _warn_if_shadowed(self, name: str) -> None:

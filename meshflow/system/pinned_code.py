@@ -3,30 +3,30 @@
 The node copies its modules into a file in memory, the *pin*. A module whose file is unchanged is imported from there as
 usual, and any other from the pin. Processes of the node find MeshFlow in the same way, also on a Python that has none.
 
-They run this file before they import anything, so it uses only the standard library.
+They run this file before they import anything, so its top level uses only the standard library.
 """
 
-import marshal
+import json
 import os
 import sys
-from importlib.machinery import ModuleSpec, SourceFileLoader
-from types import CodeType
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from typing import NoReturn
 
 _PACKAGE = "meshflow"
 _LEFT_OUT = ("__pycache__", "examples", "testing")
 
-_Index = dict[str, tuple[str, tuple[int, int], int]]
+_Index = dict[str, tuple[str, int, int, int]]
 """For each module: its file, the size and time of this file, and the place of its text in the pin."""
 
 _PRELUDE = """\
 def _find_pinned(path):
-    import marshal, os, sys
+    import json, os
     if os.access(path, os.R_OK):
         with open(path, "rb") as file:
             file.seek({start})
-            source, index = marshal.loads(file.read())
+            source, index = json.load(file)
         exec(source, names := {{}})
-        sys.meta_path.insert(0, names["_Finder"](path, index))
+        names["PinnedFinder"](path, index).install()
 _find_pinned({path!r})
 del _find_pinned
 """
@@ -38,18 +38,20 @@ prelude = ""
 def pin() -> None:
     """Pin the modules, unless this was done before. Without a descriptor for it, they are imported as they are."""
     global prelude
+    from meshflow.system.linux import memfd_create
+
     if prelude:
         return
     try:
-        fileno = os.memfd_create("meshflow-code")
+        fileno = memfd_create("meshflow-code")
         index = _copy(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), _PACKAGE, fileno)
         start = os.lseek(fileno, 0, os.SEEK_CUR)
-        own_size, own_start = index[__name__][1][0], index[__name__][2]
-        os.write(fileno, marshal.dumps((os.pread(fileno, own_size, own_start), index), 4))
+        _, own_size, _, own_start = index[__name__]
+        os.write(fileno, json.dumps([os.pread(fileno, own_size, own_start).decode(), index]).encode())
     except (OSError, KeyError):
         return
     path = f"/proc/{os.getpid()}/fd/{fileno}"
-    sys.meta_path.insert(0, _Finder(path, index))
+    PinnedFinder(path, index).install()
     prelude = _PRELUDE.format(path=path, start=start)
 
 
@@ -64,7 +66,7 @@ def _copy(folder: str, package: str, fileno: int) -> _Index:
                 os.write(fileno, os.read(source, stamp[0]))
             finally:
                 os.close(source)
-            index[package if stem == "__init__" else f"{package}.{stem}"] = entry.path, stamp, start
+            index[package if stem == "__init__" else f"{package}.{stem}"] = entry.path, *stamp, start
         elif not suffix and stem not in _LEFT_OUT and entry.is_dir():
             index |= _copy(entry.path, f"{package}.{stem}", fileno)
     return index
@@ -75,21 +77,26 @@ def _stamp(file: str | int) -> tuple[int, int]:
     return state.st_size, state.st_mtime_ns
 
 
-class _Finder:
+class PinnedFinder:
     """Finds the modules in the `index` of the `pin`."""
 
     def __init__(self, pin: str, index: _Index) -> None:
         self._pin, self._index = pin, index
 
+    def install(self) -> None:
+        """Let it precede the search in folders. The finder of `moved.py`, which comes first, asks it by its name."""
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Called by `importlib`."""
         if name not in self._index:
             return None
-        file, stamp, start = self._index[name]
+        file, size, changed_ns, start = self._index[name]
         try:
-            is_unchanged = _stamp(file) == stamp
+            is_unchanged = _stamp(file) == (size, changed_ns)
         except OSError:
             is_unchanged = False
-        loader = SourceFileLoader(name, file) if is_unchanged else _Loader(name, file, self._read(start, stamp[0]))
+        loader = SourceFileLoader(name, file) if is_unchanged else _Loader(name, file, self._read(start, size))
         spec = ModuleSpec(name, loader, origin=file)
         spec.has_location = True
         if os.path.basename(file) == "__init__.py":
@@ -108,5 +115,8 @@ class _Loader(SourceFileLoader):
         super().__init__(name, file)
         self._source = source
 
-    def get_code(self, fullname: str | None) -> CodeType:
-        return compile(self._source, self.path, "exec", dont_inherit=True)
+    def get_data(self, path: str) -> bytes:
+        return self._source
+
+    def path_stats(self, path: str) -> NoReturn:
+        raise FileNotFoundError(path)  # So no byte code is read or written.

@@ -86,6 +86,8 @@ class BashTask(BaseTask):
         **options: Those of `BaseTask`.
     """
 
+    _role = "command"
+
     def __init__(
         self,
         name: str,

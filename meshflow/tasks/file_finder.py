@@ -25,6 +25,8 @@ _NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs")
 class FileFinder(Step):
     """Returns a row for each file that fits a pattern. Leftovers of earlier steps do not count, as for a `*`."""
 
+    _role = "builtin"
+
     KINDS = ("code",)
     _takes_values = False
 

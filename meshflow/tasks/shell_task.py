@@ -17,6 +17,7 @@ from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
 from meshflow.interpreter.process_environment import pinned_variables
+from meshflow.protocol.profile import ACTIVATED, ACTIVATED_PYTHON
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running, shell_text
 from meshflow.tasks.command_step import Command, CommandStep, Execute
@@ -33,8 +34,8 @@ class ShellTask(CommandStep):
 
     In a command, `$name` or `${name}` is replaced by a value of the executor, of the data, or of the data store, which
     contains the arguments of the workflow. A value becomes one argument, whatever it contains; a list becomes several.
-    `$python` is the interpreter of the node, `$java` its Java. A dollar sign for the shell is doubled: `$$HOME`,
-    `$$(date)`.
+    `$python` is the Python of its environment, `$java` the Java of its node. A dollar sign for the shell is doubled:
+    `$$HOME`, `$$(date)`.
 
     All values are looked up before the first command starts. The log of the task contains the output of the commands.
     An abort, a cancellation or a timeout ends the running command, with all processes that it has started. A stop does
@@ -86,7 +87,8 @@ class ShellTask(CommandStep):
         command runs, because nodes differ."""
         home = os.environ._data.get(b"JAVA_HOME")  # type: ignore[attr-defined]  # Unobserved.
         java = os.path.join(os.fsdecode(home), "bin", "java") if home else "java"
-        return {"python": sys.executable, "java": java, **super()._vars}
+        python = _variables_of_node((ACTIVATED_PYTHON,)).get(ACTIVATED_PYTHON, sys.executable)
+        return {"python": python, "java": java, **super()._vars}
 
     @property
     def node_variables(self) -> list[str]:
@@ -96,7 +98,9 @@ class ShellTask(CommandStep):
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:
             observer.record_variable(name)
-        env = _variables_of_node((*THREAD_VARIABLES, *pinned_variables, *INHERITED, *self._inherit)) | self._env
+        activated = _variables_of_node((ACTIVATED,)).get(ACTIVATED, "").split()
+        names = (*THREAD_VARIABLES, *pinned_variables, *INHERITED, *activated, *self._inherit)
+        env = _variables_of_node(names) | self._env
         cwd = staged or self._cwd
         return nullcontext(partial(self._execute, None if cwd is None else os.fspath(cwd), env, stop))
 

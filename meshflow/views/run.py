@@ -53,6 +53,7 @@ from meshflow.protocol.records import (
     Usage,
     ValuesLost,
 )
+from meshflow.protocol.software import ABOUT_PACKAGES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
@@ -163,6 +164,8 @@ class DagView(Struct, frozen=False):
     keep_going: bool = False
     notes: str = ""
     """Those of its tasks so far (`core/run/notes.py`)."""
+    misfits: list[str] = field(default_factory=list)
+    """What its owners have noted about the packages of nodes."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -401,6 +404,7 @@ class RunView:
             case RunEnded():
                 return self._end_dag(dag, entry, at)
             case Noted(text=text, task=index):
+                dag.misfits += [text.removeprefix(ABOUT_PACKAGES)] if text.startswith(ABOUT_PACKAGES) else []
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

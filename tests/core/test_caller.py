@@ -146,7 +146,7 @@ def test_draining_node_gets_no_calls() -> None:
 def test_a_result_ends_its_call_once_and_is_acknowledged() -> None:
     calling, (call,), attempt = out(b"7")
     calling.report(ANN, done(attempt, b"49"))
-    assert calling.pop_ended() == [CallResults((call,), b"49")]
+    assert calling.pop_ended() == [CallResults((call,), b"49", node="ann")]
     assert calling.pop(ANN) == [ReportsAck(CALLS, 2)]
     calling.report(ANN, done(attempt, b"49"), first=1)
     assert calling.pop_ended() == []

@@ -207,7 +207,7 @@ def test_cancelling_one_call_does_not_cancel_its_batch() -> None:
     calling, calls, attempt = batch()
     assert calling.caller.cancel(calls[:1]) == []
     calling.report(ANN, done(attempt, b"results"))
-    assert calling.pop_ended() == [CallResults(tuple(calls[:2]), b"results")]
+    assert calling.pop_ended() == [CallResults(tuple(calls[:2]), b"results", node="ann")]
 
 
 @pytest.mark.parametrize("is_death", [True, False])
@@ -311,7 +311,7 @@ def test_call_ends_while_its_large_result_stays_on_its_node() -> None:
     calling, calls, attempt = out(b"7")
     value = Value(b"", "key", 10**9, ANN)
     calling.report(ANN, replace(done(attempt, seconds=2.0), value=value))
-    assert calling.pop_ended() == [CallResults(tuple(calls), held=HeldValue(value, CODE, 2.0))]
+    assert calling.pop_ended() == [CallResults(tuple(calls), held=HeldValue(value, CODE, 2.0), node="ann")]
     assert (calling.pop(ANN, BlobsDone), calling.caller.is_idle) == ([], True)
 
 

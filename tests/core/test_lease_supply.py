@@ -25,7 +25,7 @@ def test_local_node_gets_lease_and_calls_are_sent_to_its_process() -> None:
     (feed,) = calling.fed[attempt.task]
     assert (data_of([feed]), feed.code) == ([[b"7"]], CODE)
     calling.answer(attempt, b"49")
-    assert calling.pop_ended() == [CallResults(feed.calls, results=(b"49",))]
+    assert calling.pop_ended() == [CallResults(feed.calls, results=(b"49",), node="ann")]
     assert not calling.caller.is_idle, "the lease has not ended"
     calling.flush(LINGER_S)
     assert calling.hung_up == [attempt.task]
@@ -129,7 +129,7 @@ def test_results_are_not_delayed_by_long_call_in_same_packet(is_made: bool) -> N
     calling.flush(STALE_S + HALT_S)
     assert calling.pop_ended() == [CallResults(packet.calls[:2], results=(b"0", b"1"))]
     calling.answer(attempt, b"0", b"1", *([b"2"] if is_made else []), seconds=5.0, now=5.0)
-    assert calling.pop_ended() == ([CallResults(packet.calls[2:3], results=(b"2",))] if is_made else [])
+    assert calling.pop_ended() == ([CallResults(packet.calls[2:3], results=(b"2",), node="ann")] if is_made else [])
     assert bool(calls[2].batch) is is_made, "one that was shown as begun and not made waits again"
 
 

@@ -103,6 +103,9 @@ class SupervisorBench:
             value = Value(data, size_bytes=len(data))
             self.finished(Finished(attempt, State.COMPLETED, value, None, "", started_at, ended_at))
 
+    def differs(self, job, fit) -> None:
+        raise AssertionError(fit)
+
     def split_off(self, attempt: Attempt, started_count: int) -> None:
         """Heard from the executor."""
         assert attempt not in self.ends, "parted after the end"

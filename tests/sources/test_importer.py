@@ -128,7 +128,6 @@ def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
     assert failure_hint("ImportError: x") == ""
     activate(origin)
     assert failure_hint("ValueError: x") == ""
-    assert "this node has numpy " in failure_hint("AttributeError: module 'numpy' has no attribute 'x'")
     assert failure_hint("ModuleNotFoundError: No module named 'numpy'").startswith("install numpy 0.1 on this node")
     assert failure_hint("ModuleNotFoundError: No module named 'large'").startswith("/x/large.py was too large")
     assert failure_hint("ModuleNotFoundError: No module named 'other'").startswith("there is much in /home/me/")

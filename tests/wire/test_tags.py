@@ -40,7 +40,7 @@ FROZEN = """
     28 UseKeys, 29 KeysHeld, 30 BlobsDone, 31 BlobsWanted, 32 BlobsKept, 33 AskBlob,
     34 BlobAt, 35 Wanted, 36 Booked, 37 BlobsNeeded,
     40 Finished, 41 Output, 42 Returned, 43 Attempt, 44 Input, 45 FlatJob, 46 Member, 47 News, 48 Verdict,
-    49 Completed, 50 Want, 51 Forfeited, 58 AskInspection, 59 Inspected,
+    49 Completed, 50 Want, 51 Forfeited, 52 AskFit, 53 FitAnswer, 58 AskInspection, 59 Inspected,
     60 Claimed, 61 TaskStarted, 62 TaskEnded, 63 StopAsked, 64 DagStarted, 65 DagEnded, 66 RunEnded, 67 Noted, 68 Batch,
     69 RunRecord, 70 Value, 71 TasksQueued,
     72 DagRefused, 73 ValuesLost, 74 PackStarted, 75 PackEnded, 76 Schedule, 77 Usage, 78 OpenCalls,

@@ -2,12 +2,13 @@
 
 import gc
 import os
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, resource_options, workflow_arguments
+from meshflow.cli.arguments import environment_option, keep_going_option, resource_options, workflow_arguments
 from meshflow.cli.base import command, load_config
 from meshflow.cli.plan import plan_options, show_plan
 from meshflow.cli.results import file_option
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 @command("run")
 @workflow_arguments
 @keep_going_option
+@environment_option
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @resource_options
@@ -40,6 +42,7 @@ def run(
     more: tuple[str, ...],
     queue: str,
     keep_going: bool,
+    environment: str | None,
     dry_run: bool,
     adopt: bool,
     slots: int | None,
@@ -61,8 +64,9 @@ def run(
         raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
     if config is not None:
         ctx.ensure_object(dict)["config"] = config
+    load = partial(load_submission, queue=queue, environment=environment, may_connect=False)
     if dry_run or adopt:
-        submission = load_submission(load_config(), workflow, [*pairs, *more], queue=queue, may_connect=False)
+        submission = load(load_config(), workflow, [*pairs, *more])
         show_plan(submission, output, adopts=adopt, is_dry=dry_run)
         return
     resources["lowers_cpus"] = True
@@ -71,7 +75,7 @@ def run(
         # The node imports the packages at the same time as the script does.
         if profile := _guess_profile(loaded, workflow):
             mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile, resources)])
-        submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue, may_connect=False)
+        submission = load(loaded, workflow, [*pairs, *more])
         from meshflow.client.resolver import queues_of
 
         mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0, resources=resources)])

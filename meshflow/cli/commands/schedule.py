@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, placement_options, workflow_arguments
+from meshflow.cli.arguments import environment_option, keep_going_option, placement_options, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json, table
@@ -50,6 +50,7 @@ def schedule() -> None:
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
 @keep_going_option
 @placement_options
+@environment_option
 @output_option
 @mesh_options
 def add(
@@ -65,6 +66,7 @@ def add(
     keep_going: bool,
     here: bool,
     pool: str | None,
+    environment: str | None,
     output: str,
 ) -> None:
     """Run WORKFLOW at all times that match CRON: minute, hour, day of month, month, day of week.
@@ -80,7 +82,9 @@ def add(
 
     config = load_config()
     with record_variable_reads() as variables:
-        submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
+        submission = load_submission(
+            config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, environment=environment
+        )
     with open_client(config) as client:
         plan = client.schedules.add_packed(
             cron,
@@ -119,6 +123,7 @@ def add(
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
 @keep_going_option
 @placement_options
+@environment_option
 @output_option
 @mesh_options
 def watch(
@@ -135,6 +140,7 @@ def watch(
     keep_going: bool,
     here: bool,
     pool: str | None,
+    environment: str | None,
     output: str,
 ) -> None:
     """Run WORKFLOW once for each complete file that fits FILES. The placeholders become its arguments.
@@ -150,7 +156,7 @@ def watch(
     watched, config = make_watch(files, ready, _seconds(quiet_for), max_parallel), load_config()
     with record_variable_reads() as variables:
         options: dict[str, Any] = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watched)}
-        submission = load_submission(config, workflow, [*pairs, *more], **options)
+        submission = load_submission(config, workflow, [*pairs, *more], environment=environment, **options)
     with open_client(config) as client:
         plan = client.schedules.watch_packed(
             watched, submission, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, placement_options, workflow_arguments
+from meshflow.cli.arguments import environment_option, keep_going_option, placement_options, workflow_arguments
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import plan_options, show_plan
@@ -18,6 +18,7 @@ from meshflow.cli.submission import load_submission
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @keep_going_option
 @placement_options
+@environment_option
 @plan_options
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
@@ -37,6 +38,7 @@ def submit(
     keep_going: bool,
     here: bool,
     pool: str | None,
+    environment: str | None,
     dry_run: bool,
     adopt: bool,
     id: str | None,
@@ -64,7 +66,9 @@ def submit(
     if delay is not None:
         at = datetime.now(UTC) + parse_delay(delay)
     config = load_config()
-    submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
+    submission = load_submission(
+        config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
+    )
     if dry_run or adopt:
         show_plan(submission, output, adopts=adopt, is_dry=dry_run)
         return

@@ -12,6 +12,7 @@ from collections import deque
 from typing import Any, Protocol
 
 from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.profile import profile_key
 from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import Struct, field
 
@@ -79,6 +80,11 @@ class Function(Struct):
         """Calls with a larger number are sent first. Within a priority, these are the calls at the end of chains,
         because their arguments stay in memory until they have run."""
         return self.priority * (MAX_DEPTH + 1) + self.depth
+
+    @property
+    def lane(self) -> str:
+        """Functions share a lease only if this is the same, because the profile chooses the Python."""
+        return f"{self.queue} {profile_key(self.profile)}" if self.profile else self.queue
 
     @property
     def is_alone(self) -> bool:

@@ -53,6 +53,7 @@ from meshflow.protocol.messages import (
 )
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
 
 NOT_THERE = "NotThere"
@@ -100,6 +101,7 @@ class Caller:
         self._dispatcher = Dispatcher(DispatchSettings(), me, MAX_DEPTH + 1)
         self._active = ActiveAttempts(settings.lost_s)
         self._waiting = WaitingCalls(self._run, self._dispatcher, settings)
+        self.fits = self._waiting.fits
         self.lease_supply = LeaseSupply(self._waiting, address, control)
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
         self._leases = self.lease_supply.leases
@@ -177,6 +179,15 @@ class Caller:
         self._waiting.line(calls[0].function).note_truncation(done_count)
         self._waiting.requeue(calls[done_count:])
 
+    def hand_back(self, node: NodeId, calls: Sequence[Call], reason: str) -> bool:
+        """A node could not load these calls of one function. Returns whether they wait for another one."""
+        if not node or not self._waiting.hand_back(node, calls[0].function, reason):
+            return False
+        self.lease_supply.mark_unreachable(node)  # A lease would take them again.
+        self._leases.shorten(node)
+        self._waiting.requeue(calls)
+        return True
+
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
         """Remove waiting calls, and end running ones that were sent separately; they do not appear in `ended`. A
         running call in a batch continues, and its result is dropped. Calls that have ended do not change."""
@@ -213,7 +224,8 @@ class Caller:
         if reported_count and reported_count == len(results):
             self._waiting.requeue(calls[reported_count:])  # The call that seemed to have started has not.
         elif calls:
-            self.ended.append(CallResults(calls[reported_count:], results=tuple(results[reported_count:])))
+            node = self._leases.node_of(lease)
+            self.ended.append(CallResults(calls[reported_count:], results=tuple(results[reported_count:]), node=node))
 
     def not_sent(self, feed: SendCalls, problem: str) -> None:
         """A packet could not be sent, so its lease ends. Its calls are sent again, unless this happens too often."""
@@ -231,7 +243,7 @@ class Caller:
         started = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
             self._waiting.requeue(started)
-        elif not started and report.reason.startswith(NOT_THERE):
+        elif not started and (report.reason.startswith(NOT_THERE) or report.is_unloadable):
             self.lease_supply.mark_unreachable(node)
             self.set_members(self._members)
         else:
@@ -281,6 +293,8 @@ class Caller:
                 self._demand(sender, granted, received, now)
                 if message.others_wait:
                     self._leases.shorten(sender)
+            case FitAnswer():
+                self.fits.answered(sender, message, now)
             case Booked(needs=needs):
                 self._dispatcher.with_needs.booked(sender, needs)
             case Reports(granted=granted, received=received):
@@ -339,8 +353,8 @@ class Caller:
             line, work_s = self._waiting.line(calls[0].function), max(0.0, report.ended_at - report.started_at)
             line.note_duration(work_s, len(calls))
             held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
-            self.ended.append(CallResults(calls, report.value.inline, held=held))
-        else:
+            self.ended.append(CallResults(calls, report.value.inline, held=held, node=sender))
+        elif not (report.is_unloadable and self.hand_back(sender, calls, report.reason)):
             self._fail(calls, report)
 
     def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool) -> list[Effect]:
@@ -381,6 +395,8 @@ class Caller:
             self._leases.early_results.clear()
         if self._waiting.may_want_places or now >= self._dispatcher.deadline():
             effects += self._dispatch(now)
+        if self.fits.is_restricted and not self.is_idle:
+            effects += self.fits.flush(now)
         if now >= self._ask_at():
             self._asked_at = now
             silent = self._active.ask(now - self._settings.silent_s, now)
@@ -466,12 +482,12 @@ class Caller:
             function = calls_queue.function
             attempt = Attempt(self._run, number, 1, _EPOCH)
             name, queue, profile = function.name, function.queue, function.profile
+            refused = self.fits.refused_grade(queue, profile, function.digest, to)
             if self.lease_supply.may_serve(to, function):
-                self._leases.request(number, to, queue)
+                self._leases.request(number, to, function.lane)
                 self._active.put(attempt, to, now)
-                jobs.append(
-                    LeaseJob(attempt=attempt, name=name, queue=queue, profile=profile, socket=self.lease_supply.address)
-                )
+                lease = LeaseJob(attempt=attempt, name=name, queue=queue, socket=self.lease_supply.address)
+                jobs.append(replace(lease, profile=profile, refused_grade=refused))
                 continue
             calls = tuple(calls_queue.take(self._waiting.slots.get(queue, 0)))
             packed = self._pack(calls, calls_queue.code, to) if calls else None
@@ -496,6 +512,7 @@ class Caller:
                     name=name,
                     queue=queue,
                     profile=profile,
+                    refused_grade=refused,
                     needs=function.needs,
                     payload=function.digest,
                     calls=sent.arguments,

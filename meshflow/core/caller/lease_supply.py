@@ -109,7 +109,7 @@ class LeaseSupply:
             lease, queue = found
             line = self._calls.next_line(queue)
             assert line is not None, queue
-            calls = tuple(line.take(self._calls.slots.get(queue, 0), PACKET_S))
+            calls = tuple(line.take(self._calls.slots.get(line.function.queue, 0), PACKET_S))
             self._calls.note_sent(line.function)
             if calls:
                 effects.append(self._send(lease, line, calls, now))

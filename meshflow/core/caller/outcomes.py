@@ -2,6 +2,7 @@
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
@@ -19,6 +20,8 @@ class CallResults(Struct):
     """The reason why there are no results."""
     held: "HeldValue | None" = None
     """The result after those in `value`."""
+    node: NodeId = NO_NODE
+    """The node that has made the calls, if it is known."""
 
 
 class HeldValue(Struct):

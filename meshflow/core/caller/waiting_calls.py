@@ -16,6 +16,7 @@ from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import Dispatcher, permanent
+from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
@@ -38,6 +39,7 @@ class WaitingCalls:
     def __init__(self, run: RunId, dispatcher: Dispatcher, settings: CallerSettings) -> None:
         self.slots: Mapping[str, int] = {}
         """For each queue, the slots of the nodes that serve it and accept work."""
+        self.fits = Fits(run, dispatcher)
         self._run = run
         self._dispatcher = dispatcher
         self._settings = settings
@@ -161,7 +163,7 @@ class WaitingCalls:
         return unservable
 
     def queues(self) -> dict[str, None]:
-        """The queues with waiting calls that a lease may run."""
+        """The lanes with waiting calls that a lease may run."""
         return {queue: None for queue in self._turns.queues if self.next_line(queue) is not None}
 
     def next_line(self, queue: str) -> CallQueue | None:
@@ -201,13 +203,24 @@ class WaitingCalls:
         expected_guests = self._dispatcher.expects_guests
         self._dispatcher.set_members(members)
         if (self._dispatcher.expects_guests, self._is_mixed) != (expected_guests, was_mixed):
-            for line in [line for line in self._lines.values() if line.places]:
-                self._set_places(line, 0)
-                self._touch(line.function)
+            self._drop_places()
+
+    def _drop_places(self) -> None:
+        for line in [line for line in self._lines.values() if line.places]:
+            self._set_places(line, 0)
+            self._touch(line.function)
+
+    def hand_back(self, node: NodeId, function: Function, reason: str) -> bool:
+        """As `Fits.hand_back`."""
+        queue = self._place_queue(function)
+        return function in self._lines and self.fits.hand_back(node, queue, function.digest, reason)
 
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
         `idle_counts`: the number of idle leases, by queue."""
+        if self.fits.has_changed:
+            self.fits.has_changed = False
+            self._drop_places()
         before, self._idle_counts = self._idle_counts, idle_counts
         if idle_counts != before:  # Calls that waited for a lease need places if it has other work now, or is gone.
             for queue in self._turns.queues:
@@ -243,7 +256,7 @@ class WaitingCalls:
         if not line.waiting:
             return 0
         wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
-        return wanted if line.function.is_alone else max(0, wanted - self._idle_counts.get(line.function.queue, 0))
+        return wanted if line.function.is_alone else max(0, wanted - self._idle_counts.get(line.function.lane, 0))
 
     def take_place(self, number: int) -> CallQueue:
         """Remove a place that has its turn, and return the line to which it belonged."""
@@ -262,6 +275,8 @@ class WaitingCalls:
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
         queue = self._place_queue(function)
+        if self.fits.is_restricted:
+            queue = self.fits.queue(queue, function.profile, function.digest)
         while len(line.places) < count:
             self._last_number += 1
             line.places.append(self._last_number)
@@ -338,7 +353,7 @@ class RoundRobin:
         return next(iter(ranks[max(ranks)]))
 
     def _queue_of(self, function: Function) -> str:
-        return "" if self._has_one_queue else function.queue
+        return "" if self._has_one_queue else function.lane
 
 
 def _is_old(member: Member) -> bool:

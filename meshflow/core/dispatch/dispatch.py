@@ -21,15 +21,16 @@ nodes that ask for work when they are free.
 """
 
 import math
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
+from meshflow.core.dispatch.needs_queue import RESTRICTED, NeedsQueue, Order, unrestricted
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.resources import DURATION, total_of
+from meshflow.protocol.software import FITS_BUILD, Grade
 from meshflow.protocol.structs import Struct, field, replace
 
 _MAX_CODES_KNOWN = 4096
@@ -111,6 +112,15 @@ def _with_permanent_queues(member: Member) -> Member:
     return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
 
 
+def _with_restricted_queue(members: Sequence[Member], name: str, grades: Mapping[NodeId, int]) -> list[Member]:
+    """A node that differs a little is as good as one that fits. One that cannot compare may differ."""
+    serving = [member for member in members if unrestricted(name) in member.queues and not member.is_draining]
+    least = {member.id: Grade.NEAR if member.build >= FITS_BUILD else Grade.OTHER for member in serving}
+    known = {node: max(grade, grades.get(node, grade)) for node, grade in least.items()}
+    best = min(known.values(), default=Grade.SAME)
+    return [replace(each, queues=(*each.queues, name)) if known.get(each.id) == best else each for each in members]
+
+
 class Allotment(Struct):
     """Jobs that one node gets in one message, and the number of further waiting jobs for each node that could run
     them."""
@@ -168,6 +178,10 @@ class Dispatcher:
         """The queues of each member."""
         self._slots: dict[NodeId, int] = {}
         self._builds: dict[NodeId, int] = {}
+        self._members: Sequence[Member] = ()
+        self._names: dict[NodeId, str] = {}
+        self._restricted: dict[str, Mapping[NodeId, int]] = {}
+        """The grades of the nodes for each restricted queue."""
         self._serving: dict[str, list[NodeId]] = {}
         """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
         self._turns: dict[str, int] = {}
@@ -187,12 +201,14 @@ class Dispatcher:
     def waiting(self) -> dict[str, int]:
         """The number of waiting jobs by queue. Queues without jobs are left out."""
         counts = self.with_needs.waiting
-        return counts | {name: len(line.jobs) + counts.get(name, 0) for name, line in self._lines.items()}
+        for name, line in self._lines.items():
+            counts[unrestricted(name)] = counts.get(unrestricted(name), 0) + len(line.jobs)
+        return counts
 
     @property
     def demand_lines(self) -> tuple[tuple[str, str, int], ...]:
         """The waiting jobs as queue, needs and number, for pools. Those that no guest may get have another queue."""
-        plain = [(name, "", len(line.jobs)) for name, line in self._lines.items()]
+        plain = [(unrestricted(name), "", len(line.jobs)) for name, line in self._lines.items()]
         return (*plain, *self.with_needs.demand_lines)
 
     def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
@@ -202,11 +218,14 @@ class Dispatcher:
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
+        self._members, self._names = members, {member.id: member.name for member in members}
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
         self.expects_guests = bool(guests) or any(member.pools for member in members)
         if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
+        for name, grades in self._restricted.items():
+            members = _with_restricted_queue(members, name, grades)
         self.with_needs.set_members(members)
         before = self._queues
         self._queues = {member.id: () if member.is_draining else member.queues for member in members}
@@ -224,6 +243,25 @@ class Dispatcher:
             line.notified_at = {peer: at for peer, at in line.notified_at.items() if peer in self._queues}
             serving = self._serving.get(name, ())
             line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
+
+    def restrict(self, queue: str, key: str, grades: Mapping[NodeId, int]) -> str:
+        """The name of a queue that only those nodes of `queue` serve which have the best of these `grades`, now and
+        after any change of the members. The same `key` gives the same queue."""
+        name = f"{queue}{RESTRICTED}{key}"
+        self._restricted[name] = grades
+        self.set_members(self._members)
+        return name
+
+    def release(self, queues: Iterable[str]) -> None:
+        """These restricted queues are no longer needed."""
+        for name in queues:
+            del self._restricted[name]
+            self._turns.pop(name, None)
+            self.set_members(self._members)
+
+    def name(self, member: NodeId) -> str:
+        """The name of a node."""
+        return self._names.get(member, member)
 
     def serving(self, queue: str) -> Sequence[NodeId]:
         """The nodes that take jobs of this queue."""

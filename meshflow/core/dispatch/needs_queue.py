@@ -49,6 +49,14 @@ _FIRST_PAUSE_S, _REPEAT_S = 0.002, 1.0
 _MIN_TOLD, _MAX_TOLD = 16, 256
 """The number of nodes that are told of a kind in one round."""
 
+RESTRICTED = " (on nodes that fit) "
+"""In the name of a queue that only some nodes of another one serve, this follows the name of that one."""
+
+
+def unrestricted(queue: str) -> str:
+    """The queue as people and pools see it."""
+    return queue.partition(RESTRICTED)[0]
+
 
 class Order(NamedTuple):
     """The place of the next job of a line."""
@@ -112,18 +120,18 @@ class NeedsQueue:
         """The number of jobs by queue."""
         counts: dict[str, int] = {}
         for line in self._all_lines():
-            counts[line.queue] = counts.get(line.queue, 0) + len(line.jobs)
+            counts[unrestricted(line.queue)] = counts.get(unrestricted(line.queue), 0) + len(line.jobs)
         return counts
 
     @property
     def unmet(self) -> list[tuple[str, str]]:
         """The queues and needs of the jobs that fit no node."""
-        return [(line.queue, line.needs) for line in self._all_lines() if not line.nodes]
+        return [(unrestricted(line.queue), line.needs) for line in self._all_lines() if not line.nodes]
 
     @property
     def wanted(self) -> list[tuple[str, str]]:
         """The queues and needs of all jobs."""
-        return [(line.queue, line.needs) for line in self._all_lines()]
+        return [(unrestricted(line.queue), line.needs) for line in self._all_lines()]
 
     @property
     def demand_lines(self) -> list[tuple[str, str, int]]:
@@ -135,7 +143,8 @@ class NeedsQueue:
         for lines in kinds.values():
             step = -(-len(lines) // _WINDOW)
             parts = [lines[start : start + step] for start in range(0, len(lines), step)]
-            found += [(part[0].queue, part[0].needs, sum(len(line.jobs) for line in part)) for part in parts]
+            queue = unrestricted(lines[0].queue)
+            found += [(queue, part[0].needs, sum(len(line.jobs) for line in part)) for part in parts]
         return found
 
     def _all_lines(self) -> Iterator[_Line]:

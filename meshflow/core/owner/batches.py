@@ -57,7 +57,7 @@ def _messages(
     """The digests of code that the node has, or gets with these messages."""
     size_bytes = 0
     for job in jobs:
-        more_bytes = inputs_bytes(job.inputs) if job.inputs else 0
+        more_bytes = len(job.profile) + (inputs_bytes(job.inputs) if job.inputs else 0)
         needed: dict[str, bytes] = {}
         if unknown := [digest for digest in job.payloads if digest not in known]:
             known.update(dict.fromkeys(unknown))

@@ -25,6 +25,7 @@ from typing import NamedTuple, assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.dispatch.dispatch import Dispatcher, permanent
+from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.core.lifetime import needs_after_cut
@@ -69,6 +70,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
 from meshflow.protocol.resources import DURATION, amounts_of
+from meshflow.protocol.software import ABOUT_PACKAGES
 from meshflow.protocol.structs import replace
 
 _ENTRY_BYTES = 96
@@ -118,7 +120,8 @@ class DagOwner:
         self.active = ActiveAttempts(settings.lost_s)
         self._absent = AbsentNodes(fold, self.active)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
-        self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
+        self.fits = Fits(record.run, dispatcher)
+        self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes, self.fits)
         self._ranking = Ranking(fold, definition, earlier)
         self._record = record
         self._definition = definition
@@ -237,10 +240,15 @@ class DagOwner:
     def _place(self, task: int) -> _Place:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
-        is_permanent = self._dispatcher.expects_guests and self._needs_permanent_node(task)
-        queue = permanent(spec.queue) if is_permanent else spec.queue
+        queue = self._queue_of(task)
+        if self.fits.is_restricted:
+            queue = self.fits.queue(queue, self.fold.profile_of(spec), spec.payload)
         home = self.blobs.home(task, len(self._dispatcher.serving(spec.queue)))
         return _Place(queue, spec.priority, needs, *home)
+
+    def _queue_of(self, task: int) -> str:
+        queue = self.fold.tasks.shapes[task].queue
+        return permanent(queue) if self._dispatcher.expects_guests and self._needs_permanent_node(task) else queue
 
     def _needs_permanent_node(self, task: int) -> bool:
         spec = self.fold.tasks.shapes[task]
@@ -292,7 +300,7 @@ class DagOwner:
         not returned: after the log contains their start (invariant 3), or after the store has the inputs that are too
         large for a message."""
         jobs: list[DagJob] = []
-        for job, parent_inputs, waits in self._jobs.make(tasks, pack_size, self._dispatcher.members):
+        for job, parent_inputs, waits in self._jobs.make(tasks, pack_size, self._dispatcher.members, to):
             self.blobs.note_sent(parent_inputs, to)
             self.active.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), is_sent=not waits)
             late = [Send(to, Work((job,), {job.payload: self.code(job.payload)}, 0))] if waits else []
@@ -356,6 +364,10 @@ class DagOwner:
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.CANCELLED and self.fold.stop is not Stop.CANCEL:
             return self._lose(attempt.task, "an owner that did not count it had it ended")
+        if report.is_unloadable and self.fold.stop is Stop.NONE:
+            code = self.fold.tasks.shapes[attempt.task].payload
+            if self.fits.hand_back(sender, self._queue_of(attempt.task), code, report.reason):
+                return self._returned(sender, Returned(attempt))
         self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
@@ -565,7 +577,10 @@ class DagOwner:
 
     def wake(self, now: float) -> list[Effect]:
         """Queue and rank tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
-        effects: list[Effect] = []
+        effects = self.fits.flush(now) if self.fits.is_restricted else []
+        if self.fits.has_changed:
+            self.fits.has_changed = False
+            self._push(self.waiting_of(self._dispatcher.remove_run(self.run)))
         self._push(self.waiting_of(self._takeover.release(now)))
         self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
         if ranks := self._ranking.update(now):
@@ -584,6 +599,8 @@ class DagOwner:
         """End the run if it is complete, and send the next batch of the log. `is_last`: if it completes, the document
         of the workflow run is removed, so nobody can read its timings."""
         self._offset_s = wall_at - now
+        while self.fits.notes and not self._is_ending:
+            self.log.add(Noted(ABOUT_PACKAGES + self.fits.notes.pop(0)))
         self._is_gathering = now < self._gathers_until()
         if self._is_gathering:
             return []
@@ -613,6 +630,7 @@ class DagOwner:
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         due = min(self._delayed.next_at(), self._ask_at(), self.blobs.deadline(), self._takeover.deadline())
+        due = min(due, self.fits.deadline()) if self.fits.is_restricted else due
         if self._is_gathering:  # Everything in the next batch waits for this one.
             return min(due, self._gathers_until())
         due = min(due, math.inf if self._is_ending else self._progress.deadline())

@@ -3,12 +3,13 @@
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple, TypedDict
 
+from meshflow.core.dispatch.fits import Fits
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
-from meshflow.ids import NodeId
+from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
@@ -38,17 +39,23 @@ class JobFactory:
         record: RunRecord,
         initial: Value | None,
         max_inputs_bytes: int,
+        fits: Fits,
     ) -> None:
+        self._fits = fits
         self._run = run
         self._blobs = blobs
         self._log = log
         self._workflow, self._trace = record.workflow, record.trace
         self._initial = initial
         self._large = LargeInputs(log, max_inputs_bytes)
+        self._to = NO_NODE
         self.chain_length = ChainLength()
 
-    def make(self, tasks: Sequence[int], pack_size: int, members: Container[NodeId]) -> Iterator[PreparedJob]:
-        """The jobs for the next attempts at `tasks`, in packs of up to `pack_size`. `members` are alive."""
+    def make(
+        self, tasks: Sequence[int], pack_size: int, members: Container[NodeId], to: NodeId
+    ) -> Iterator[PreparedJob]:
+        """The jobs for the next attempts at `tasks` on a node, in packs of up to `pack_size`. `members` are alive."""
+        self._to = to
         for pack in self._run.packs(tasks, pack_size):
             parent_inputs = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(parent_inputs)
@@ -105,7 +112,8 @@ class JobFactory:
             "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             "name": run.tasks.names[task],
             "queue": spec.queue,
-            "profile": run.spec.profile,
+            "profile": (profile := run.profile_of(spec)),
+            "refused_grade": self._fits.refused_grade(spec.queue, profile, spec.payload, self._to),
             "workflow": self._workflow,
             "payload": spec.payload,
             "inputs": inputs,
@@ -122,6 +130,7 @@ class _Fields(TypedDict):
     name: str
     queue: str
     profile: bytes
+    refused_grade: int
     workflow: str
     payload: str
     inputs: tuple[Input, ...]

@@ -54,6 +54,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Owned, Reports, RunOpen, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
+from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
 
 _FEW = 8
@@ -177,14 +178,17 @@ class Owner:
                 relay.redirect(sender)
                 self._agenda.touch(run)
 
-    def reports(self, sender: NodeId, message: Reports | BlobsKept, now: float) -> list[Effect]:
-        """Process a node's reports about attempts or blobs."""
+    def reports(self, sender: NodeId, message: Reports | BlobsKept | FitAnswer, now: float) -> list[Effect]:
+        """Process a node's reports about attempts, blobs or its packages."""
         dag = self._dags.get(message.run)
         if dag is None:
             return []
         self._agenda.touch(message.run)
         if isinstance(message, BlobsKept):
             dag.blobs.note_saved(sender, message.keys)
+            return []
+        if isinstance(message, FitAnswer):
+            dag.fits.answered(sender, message, now)
             return []
         return dag.reports(sender, message, now)
 
@@ -497,7 +501,8 @@ class Owner:
         return effects
 
     def _drop(self, run: RunId) -> None:
-        dag = self._dags.pop(run, None)
+        if (dag := self._dags.pop(run, None)) is not None:
+            dag.fits.close()
         if dag is not None and not dag.fold.is_done:
             self.dispatcher.drop_blocks(run)
             for task, state in enumerate(dag.fold.states):

@@ -45,9 +45,10 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
     first, number, last = run.tasks.shapes[task], run.attempts[task], task
     if not _is_plain(first) or task in run.needs.own:
         return ()
+    kind = first.queue, first.priority, run.profile_of(first)
     while len(found) < limit and (child := run.only_child(last)) is not None:
         spec = run.tasks.shapes[child]
-        is_similar = (spec.queue, spec.priority) == (first.queue, first.priority)
+        is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind
         if not (
             is_similar and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number
         ):

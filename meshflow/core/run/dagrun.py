@@ -41,7 +41,7 @@ from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.core.run.task_graph import TaskGraph
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, instance_name
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -107,6 +107,7 @@ class DagRun(TaskGraph):
         """The tasks with `always` that have not ended."""
         self._is_tolerant = keep_going or has_cleanups or any(shape.skip_failed for shape in kinds)
         super().__init__(spec, given, kinds)
+        self._profiles = {code: profile for profile, codes in spec.other_profiles for code in codes}
         self.missing = Failures()
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
@@ -144,6 +145,10 @@ class DagRun(TaskGraph):
         """Values on nodes that are no longer needed. `take_unneeded` removes them."""
         self._dependents: Counter[int] = Counter()
         """`{task: the number of children with values that may have to be created again}`."""
+
+    def profile_of(self, task: TaskSpec) -> bytes:
+        """What a task needs of its process."""
+        return self._profiles.get(task.payload, self.spec.profile)
 
     @property
     def total_count(self) -> int:

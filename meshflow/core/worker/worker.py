@@ -139,6 +139,10 @@ class Worker:
         """The large inputs of an attempt on this node."""
         return [] if (held := self._held.get(attempt)) is None else held.job.blobs
 
+    def owner_of(self, attempt: Attempt) -> NodeId:
+        """The owner of an attempt on this node."""
+        return NO_OWNER if (held := self._held.get(attempt)) is None else held.owner
+
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
         all its own tasks wait for other tasks, because these can run on no other node."""

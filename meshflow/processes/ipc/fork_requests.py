@@ -3,7 +3,7 @@ socket."""
 
 import struct
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 
 class Endpoints(NamedTuple):
@@ -39,6 +39,8 @@ class Imports(NamedTuple):
     """The current folder during the imports; empty: that of the node."""
     is_setting: bool = False
     """Whether these are the modules of `node.preload`."""
+    interpreter: Any = None
+    """An `Interpreter`, whose module takes long to import. None: the Python of the node."""
 
 
 FIRST_SERVER = 1 << 31

@@ -87,6 +87,7 @@ class TaskEnded(Struct):
     needs: str = ""
     is_out_of_memory: bool = False
     kept: tuple[records.TaskEnded, ...] = ()
+    is_unloadable: bool = False
 
 
 class TasksCompleted(Struct):

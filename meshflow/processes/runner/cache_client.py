@@ -66,6 +66,7 @@ class Outcome(Struct):
     is_out_of_memory: bool = False
     kept: tuple[TaskEnded, ...] = ()
     """As in `Finished`."""
+    is_unloadable: bool = False
 
 
 class CacheEntry:

@@ -52,6 +52,7 @@ from meshflow.processes.runner.node_link import NodeLink
 from meshflow.processes.runner.runner import TaskRunner, run_tasks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import TaskJob
+from meshflow.protocol.profile import Interpreter
 from meshflow.protocol.structs import msgspec
 from meshflow.system import out_of_memory, process_tree
 from meshflow.system.hot_pages import HotPages
@@ -80,9 +81,9 @@ class ServerSetup(NamedTuple):
     """A file with its `Imports`."""
 
 
-def main(control_fileno: int) -> None:
+def main(control_fileno: int, imports_fileno: int | None = None, node_name: str | None = None) -> None:
     """Serve the node at the other end of the control socket, until the node is gone. In a forked process, run its
-    tasks."""
+    tasks. The other arguments are for a forked fork server that has become one of another Python."""
     sys.argv = [_PROGRAM]
     gc.enable()  # All imports are done. After `watch`, this would count as a change by a task.
     faulthandler.enable()
@@ -91,7 +92,7 @@ def main(control_fileno: int) -> None:
     taint.watch()
     shared_memory.install()
     process_environment.watch_packages()
-    node_name = _read_node_settings()
+    node_name = _read_node_settings() if node_name is None else node_name
     hang_up = select.poll()
     hang_up.register(control_fileno, select.POLLHUP)
     if node_name is None or hang_up.poll(0):  # Whoever has ended the node may already have removed its folders.
@@ -100,6 +101,9 @@ def main(control_fileno: int) -> None:
     gc.collect()
     control, oom_kills = socket.socket(fileno=control_fileno), out_of_memory.OomKills()
     grant.oom_kills, pages = oom_kills, None
+    if imports_fileno is not None:
+        _import(_read_imports(imports_fileno), control)
+        os.close(imports_fileno)
     while True:
         runner, packet = warm_up(node_name)
         # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
@@ -108,22 +112,39 @@ def main(control_fileno: int) -> None:
             case None:
                 os._exit(0)  # Everything is cleaned up. Python would remove every module first, while the node waits.
             case ServerSetup() as new:
-                control = socket.socket(fileno=new.control)
-                _import(new.imports, control)
+                imports, control = _read_imports(new.imports), socket.socket(fileno=new.control)
+                if imports.interpreter is not None:
+                    _enter(msgspec.convert(imports.interpreter, Interpreter), node_name, new)
+                os.close(new.imports)
+                _import(imports, control)
                 pages = HotPages()
             case ProcessSetup() as setup:
                 return run_tasks(setup, runner, packet, pages)
 
 
-def _import(fileno: int, control: socket.socket) -> None:
-    """Make the imports in this file, and tell the node of each. If one is refused, this process ends."""
+def _read_imports(fileno: int) -> Imports:
+    return msgspec.msgpack.decode(os.pread(fileno, os.fstat(fileno).st_size, 0), type=Imports)
+
+
+def _enter(interpreter: Interpreter, node_name: str, setup: ServerSetup) -> None:
+    """Does not return if it has another Python."""
+    for name, text in interpreter.variables:
+        if text:
+            os.environ[name] = text
+        else:
+            os.environ.pop(name, None)
+    if interpreter.python:
+        from meshflow.processes.runner import other_python
+
+        other_python.enter(interpreter, node_name, setup)
+
+
+def _import(imports: Imports, control: socket.socket) -> None:
+    """Make these imports, and tell the node of each. If one is refused, this process ends."""
 
     def report(*words: object) -> None:
         control.sendall(json.dumps(words).encode() + b"\n")
 
-    with open(fileno, "rb") as file:
-        file.seek(0)
-        imports = msgspec.msgpack.decode(file.read(), type=Imports)
     gc.disable()
     try:
         with preload.run_environment(imports.variables, imports.folder):
@@ -153,7 +174,7 @@ def _read_node_settings() -> str | None:
     if not data:
         return None
     node_name, sys.path[:], environment, modules, prelude = json.loads(data)
-    exec(prelude, {})  # It was started before its node had pinned the code.
+    exec(prelude, {})  # It may have been started before its node had pinned the code.
     for name, text in environment.items():
         if text is None:
             os.environ.pop(name, None)

@@ -35,8 +35,10 @@ from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
+from meshflow.interpreter import misfit
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
@@ -169,7 +171,7 @@ class TaskRunner:
     """Runs the tasks of one process."""
 
     def __init__(self, node_name: str) -> None:
-        self._node_name = node_name
+        self._node_name = misfit.node_name = node_name
         self._codes: dict[str, bytes] = {}
         self._bundles: dict[str, bundles.Bundle] = {}
         self._callees = Callees()
@@ -184,6 +186,8 @@ class TaskRunner:
         """Those of the current job."""
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
+        self._running: JobOptions | None = None
+        """The options of the task whose own code has begun; None: it is still being loaded."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
 
@@ -225,7 +229,8 @@ class TaskRunner:
             if not self._accept(frame):
                 self._link.refuse(frame.number)
                 continue
-            self._meter, self._import_log.profile = Meter(), frame.job.profile
+            self._meter = Meter()
+            self._import_log.profile = misfit.profile = frame.job.profile
             is_last = self._run_job(frame.number, frame.job, files)
             del files  # Release large values before the next job.
             if is_last:
@@ -347,7 +352,7 @@ class TaskRunner:
 
     def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
         """Run the task `name` of a job."""
-        started_at = time.time()
+        started_at, self._running = time.time(), None
         try:
             observer.begin()
             outcome = self._attempt(self._load(job, name, files), job, name, number, files)
@@ -377,7 +382,13 @@ class TaskRunner:
         is_short = grant.is_out_of_memory(reason)
         process_tree.await_sigterm_after(reason)
         reason = f"ran out of memory: {reason}" if is_short else reason
-        return Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
+        if place := misfit.place():
+            summary, newline, rest = reason.partition("\n")
+            reason = f"{summary} ({place}){newline}{rest}"
+        outcome = Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
+        if self._running is None:
+            return replace(outcome, is_unloadable=misfit.cannot_load(exc))
+        return replace(outcome, is_unloadable=not self._running.at_most_once and misfit.misses_package(exc))
 
     def _clean_up(self, took_s: float) -> bool:
         """Report what the user's code has imported and printed. Returns whether the process can take no further job."""
@@ -438,7 +449,7 @@ class TaskRunner:
             return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
-        workflow_id, dag_name = self._workflow_id, self._dag_name
+        workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
         action, raised = task._run_with_callbacks(
             data,
             DataStoreDocument(client.perform, workflow_id),
@@ -517,7 +528,9 @@ def _end_frame(
     small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
-    return TaskEnded(number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory, outcome.kept), large
+    return TaskEnded(
+        number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable
+    ), large
 
 
 def describe(exc: BaseException) -> str:

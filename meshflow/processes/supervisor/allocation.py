@@ -52,8 +52,8 @@ class Allocator:
         self._pool = pool
         self._refuse = refuse
         self._slots: float = math.inf
-        self._checked_run = ""
-        """The dag run of the last job. Whether packages have changed is checked once for each."""
+        self._checked: object = None
+        """The dag run and the Python of the last job. Whether packages have changed is checked once for each."""
         self._is_closed = False
         self._is_settling = False  # While a process is being settled, it must not get new jobs.
 
@@ -111,6 +111,10 @@ class Allocator:
                 self.recall(longest)
         while self.waiting:
             assignment, process = self.waiting[0], None
+            if not assignment.is_prepared:  # A build may take an hour.
+                assignment = next((each for each in self.waiting if each.is_prepared), assignment)
+                if not assignment.is_prepared:
+                    return
             try:
                 process = self._next_process(assignment)
                 if process is None:
@@ -124,7 +128,7 @@ class Allocator:
                     return
                 step = "given the task" if process else "started"
                 self._refuse(assignment, f"the task process could not be {step}: {problem}")
-            self.waiting.popleft()
+            self.waiting.remove(assignment)
 
     def _sole_process(self, run: RunId) -> TaskProcess | None:
         """The only process of a run, if its next job should wait there for a moment although a slot is free."""
@@ -160,8 +164,8 @@ class Allocator:
             OSError: a new process cannot be created.
         """
         run = assignment.tenant
-        if assignment.job.attempt.run != self._checked_run:
-            self._checked_run = assignment.job.attempt.run
+        if (checked := (assignment.job.attempt.run, assignment.interpreter)) != self._checked:
+            self._checked = checked
             self._pool.check(run, assignment.profile)
         if assignment.job.needs and not self._pool.free_devices(run):
             return None

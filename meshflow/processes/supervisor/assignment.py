@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob, Job
-from meshflow.protocol.profile import NO_PROFILE, Profile, profile_of
+from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
 from meshflow.protocol.resources import CPUS, amounts_of, devices_of, with_devices
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.system.host_resources import THREAD_VARIABLES
@@ -47,6 +47,11 @@ class Assignment(Struct, frozen=False, eq=False):
     wall_started_at: float = 0.0
     timeout: asyncio.TimerHandle | None = None
     """None: there is no time limit, or it has not started."""
+    is_prepared: bool = True
+    """False: it waits until its Python is chosen, or its environment is made."""
+    interpreter: Interpreter | None = None
+    printed_bytes: int = 0
+    """What the build of its environment has written to its standard error."""
 
     def __post_init__(self) -> None:
         self.attempts = self.job.attempts
@@ -56,6 +61,8 @@ class Assignment(Struct, frozen=False, eq=False):
     def profile(self) -> Profile:
         """What the job needs of its process."""
         profile = profile_of(self.job.profile)
+        if self.interpreter is not None:
+            profile = replace(profile, interpreter=self.interpreter)
         if not self.job.needs or not (cpus := amounts_of(self.job.needs).get(CPUS)) or profile is NO_PROFILE:
             return profile
         threads = {name.encode(): b"%d" % cpus for name in THREAD_VARIABLES}  # Libraries read them at their import.
@@ -64,8 +71,10 @@ class Assignment(Struct, frozen=False, eq=False):
     @property
     def tenant(self) -> RunId:
         """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs;
-        and their threads and devices."""
+        and their Python, threads and devices."""
         tenant = RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
+        if self.interpreter is not None:
+            tenant = RunId(f"{tenant} {hash(self.interpreter):x}")
         if not (needs := self.job.needs):
             return tenant
         cpus = amounts_of(needs).get(CPUS)

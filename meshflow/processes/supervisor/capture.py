@@ -72,12 +72,12 @@ class Capture:
         """Whether someone can still write to at least one of the streams."""
         return bool(self._streams)
 
-    def begin(self, attempt: Attempt, name: str) -> None:
-        """The following output belongs to `attempt` of the task with this name."""
+    def begin(self, attempt: Attempt, name: str, printed_bytes: int = 0) -> None:
+        """The following output belongs to `attempt` of the task with this name, after so much on its standard error."""
         self._attempt, self._name = attempt, name
         self._left_bytes = self._max_bytes - self._end_bytes
         for stream in self._streams:
-            stream.offset, stream.is_cut = 0, False
+            stream.offset, stream.is_cut = printed_bytes if stream.name == "stderr" else 0, False
 
     def end(self, *, is_more: bool = True) -> None:
         """The job has ended: pass on all its output. `is_more`: some of it may still be in the pipes. Later output is

@@ -2,11 +2,11 @@
 
 The *root* has only MeshFlow. Every other fork server is forked from the one that has its first modules, and imports the
 rest (`processes/runner/preload.py`). A job needs the modules of its profile, and those that jobs of its kind have
-imported before.
+imported before. Each other Python, and each declared environment, has a root of its own below the first one.
 
 Invariants:
 1. A job gets no module that it does not need, and none that was imported in another order or with other variables than
-   its own. Only the modules of `node.preload` are in all fork servers, with the variables of the node.
+   its own. Only the modules of `node.preload` are in all fork servers of the node's Python, with its variables.
 2. A fork server whose files have changed before a run begins gets no processes for it.
 3. A fork server ends after its last process and the last fork server that was forked from it, never before.
 """
@@ -22,7 +22,7 @@ from itertools import count
 from meshflow.processes.ipc.fork_requests import FIRST_SERVER, Imports
 from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, ServerLink
 from meshflow.protocol import wire
-from meshflow.protocol.profile import NO_PROFILE, Profile
+from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile
 from meshflow.system.file_stamps import Stamp, are_current
 from meshflow.system.folder_watch import FolderWatch
 from meshflow.system.memory_file import write_memory_file
@@ -54,6 +54,7 @@ class ChildServer(ServerLink):
         self.ancestors: tuple[ChildServer, ...] = (parent, *parent.ancestors) if isinstance(parent, ChildServer) else ()
         self.modules: tuple[str, ...] = (*(self.ancestors[0].modules if self.ancestors else ()), *imports.modules)
         """All modules that were asked of it and its ancestors, including those that were left out."""
+        self.interpreter: Interpreter | None = self.ancestors[0].interpreter if self.ancestors else imports.interpreter
         self.has_packages = any(name.partition(".")[0] not in sys.stdlib_module_names for name in self.modules)
         self.imports = imports
         self.used_at = loop.time()
@@ -71,9 +72,9 @@ class ChildServer(ServerLink):
         """Whether the process has ended, and is not replaced."""
         return self._control is None
 
-    def is_prefix_of(self, modules: tuple[str, ...]) -> bool:
-        """Whether it has the first of these modules, and no others."""
-        return not self.is_ending and modules[: len(self.modules)] == self.modules
+    def is_prefix_of(self, modules: tuple[str, ...], interpreter: Interpreter | None) -> bool:
+        """Whether it is of that Python, and has the first of these modules, and no others."""
+        return not self.is_ending and modules[: len(self.modules)] == self.modules and self.interpreter == interpreter
 
     def is_current(self) -> bool:
         """Whether the files from which it has imported are unchanged."""
@@ -179,7 +180,7 @@ class ForkServers:
         """Notice it if a package has changed that jobs with this profile use. This makes no fork server."""
         needed = self._needed(profile)
         for server in self._forked:
-            if server.is_prefix_of(needed):
+            if server.is_prefix_of(needed, profile.interpreter):
                 self._use(server)
                 if not server.is_current():
                     self._invalidate(server)
@@ -191,17 +192,18 @@ class ForkServers:
         Raises:
             OSError: no descriptors are left.
         """
-        base = self._server_with(self._root, Imports(self._preload, {}, b"", is_setting=True))
+        base = self._base_of(profile.interpreter)
         if profile is NO_PROFILE or not self._max_count:
             return base
         needed = self._needed(profile)
-        if len(needed) == len(self._preload):
+        if len(needed) == len(self._preload_of(profile)):
             return base
-        return self._server_with(base, Imports(needed, profile.variables, profile.folder))
+        return self._server_with(base, Imports(needed, profile.variables, profile.folder), profile.interpreter)
 
     def must_import(self, profile: Profile) -> bool:
         """Whether no fork server has the modules for this profile yet."""
-        return self._needed(profile) not in (self._preload, *(each.modules for each in self._forked))
+        known = [(self._preload, None), *((each.modules, each.interpreter) for each in self._forked)]
+        return (self._needed(profile), profile.interpreter) not in known
 
     def learn(self, kind: str, modules: Sequence[str], is_tainted: bool) -> None:
         """A job has imported these modules. `is_tainted`: it had changed its environment before."""
@@ -239,21 +241,40 @@ class ForkServers:
         while self._forked:
             self._forked.pop().drop()
 
-    def _needed(self, profile: Profile) -> tuple[str, ...]:
-        return tuple(dict.fromkeys((*self._preload, *profile.modules, *(self._learned.get(profile.kind) or ()))))
+    def _preload_of(self, profile: Profile) -> tuple[str, ...]:
+        return self._preload if profile.interpreter is None else ()
 
-    def _server_with(self, base: ServerLink, imports: Imports) -> ServerLink:
+    def _needed(self, profile: Profile) -> tuple[str, ...]:
+        learned = self._learned.get(profile.kind) or ()
+        return tuple(dict.fromkeys((*self._preload_of(profile), *profile.modules, *learned)))
+
+    def _base_of(self, interpreter: Interpreter | None) -> ServerLink:
+        """The fork server from which all others of a Python descend."""
+        if interpreter is None:
+            return self._server_with(self._root, Imports(self._preload, {}, b"", is_setting=True), None)
+        self._invalidate_broken()
+        base = next((each for each in self._forked if each.is_prefix_of((), interpreter)), None)
+        if base is None:
+            base = ChildServer(self._root, Imports((), {}, b"", interpreter=interpreter), self._loop, self._events)
+            self._forked.append(base)
+        self._use(base)
+        return base
+
+    def _invalidate_broken(self) -> None:
+        for each in self._forked:
+            if each.is_gone or each.may_hang:
+                self._invalidate(each)
+
+    def _server_with(self, base: ServerLink, imports: Imports, interpreter: Interpreter | None) -> ServerLink:
         """A fork server with exactly these modules. `base` has the first of them."""
         if not imports.modules:
             return base
         wanted = imports.modules
-        for each in self._forked:
-            if each.is_gone or each.may_hang:
-                self._invalidate(each)
+        self._invalidate_broken()
         fitting = [
             each
             for each in self._forked
-            if each.is_prefix_of(wanted) and each.imports[1:] == imports[1:]
+            if each.is_prefix_of(wanted, interpreter) and each.imports[1:] == imports[1:]
             if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
         ]
         best = max(fitting, key=lambda each: len(each.modules), default=None)

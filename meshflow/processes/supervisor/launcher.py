@@ -82,8 +82,7 @@ class ServerProcess:
             OSError: no further process can be started.
         """
         self.control, theirs = socket.socketpair()
-        self._environment = _environment()
-        self._is_pinned = bool(pinned_code.prelude)
+        self._environment = task_environment()
         path = [os.path.abspath(entry) for entry in sys.path]
         with theirs:
             try:
@@ -103,16 +102,15 @@ class ServerProcess:
     def configure(self, node_name: str, thread_count: int, preload: Sequence[str] = ()) -> None:
         """Send the current environment for tasks. Afterwards, the fork server accepts orders. `thread_count` and
         `preload`: see `Launcher`."""
-        now = _environment()
+        now = task_environment()
         if thread_count:
             now.setdefault(_THREADS, str(thread_count))
         before = self._environment
         changed = {name: now.get(name) for name in {*before, *now} if before.get(name) != now.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
-        prelude = "" if self._is_pinned else pinned_code.prelude
         assert self.process.stdin is not None
         with suppress(BrokenPipeError), self.process.stdin as stdin:  # If the other end is closed, `_read` will notice.
-            stdin.write(json.dumps([node_name, path, changed, preload, prelude]).encode())
+            stdin.write(json.dumps([node_name, path, changed, preload, pinned_code.prelude]).encode())
 
     def close(self) -> None:
         """End the fork server, if it is still running. Must be called when it has no child processes."""
@@ -123,7 +121,7 @@ class ServerProcess:
         self.process.stdin.close()
 
 
-def _environment() -> dict[str, str]:
+def task_environment() -> dict[str, str]:
     """The environment variables for tasks, from the environment of this process."""
     return _MEMORY | {name: text for name, text in os.environ.items() if not name.startswith(_NODE_ONLY)}
 

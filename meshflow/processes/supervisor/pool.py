@@ -82,6 +82,8 @@ class SupervisorSettings(Struct):
     """The profile of the first run, if it is known. Its fork server is made at the start."""
     keep_s: float = 600.0
     """A fork server, and a process of warm runs, ends when nothing has needed it for this time."""
+    environments: str = ""
+    """The folder in which declared environments are made; empty: the default one."""
 
 
 class PoolEvents(TaskProcessEvents, Protocol):

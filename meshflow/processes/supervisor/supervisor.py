@@ -22,6 +22,7 @@ from functools import partial
 from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
+from meshflow.ids import RunId
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import (
     Frame,
@@ -37,6 +38,7 @@ from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.launcher import LOST_WITH_SERVER
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
+from meshflow.processes.supervisor.preparation import Preparation
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
@@ -47,6 +49,7 @@ from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.protocol.resources import MEMORY, amounts_of
+from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
 
@@ -89,6 +92,9 @@ class SupervisorEvents(Protocol):
         """A batch of calls takes long. It keeps this number of calls and starts no more. 0: an attempt behind others in
         a chain does not start."""
 
+    def differs(self, job: Job, fit: Fit) -> None:
+        """The packages for a job differ from those of its submitter. If it is refused, `split_off` follows."""
+
     def completed(self, completed: Completed) -> None:
         """Attempts of a pack completed."""
 
@@ -113,6 +119,7 @@ class Supervisor:
         self._events = events
         self._pool = Pool(settings, node_name, loop, self)
         self._allocator = Allocator(loop, self._pool, self._refuse)
+        self._preparation = Preparation(settings.environments, loop, self._allocator, self)
         self._jobs: dict[Attempt, Assignment] = {}
         """The jobs that were started and have not finished."""
 
@@ -125,6 +132,15 @@ class Supervisor:
     def is_busy(self) -> bool:
         """Whether it has a job."""
         return bool(self._jobs)
+
+    @property
+    def builds(self) -> tuple[tuple[Attempt, str], ...]:
+        """As in `NodeStatus`."""
+        return self._preparation.builds
+
+    def compare(self, run: RunId, profile: bytes, answer: Callable[[Fit], None]) -> None:
+        """Find out how well this node fits the jobs of a run."""
+        self._preparation.compare(run, profile, answer)
 
     def warm(self, count: int) -> None:
         """Keep at least this number of processes ready. Missing ones are forked in the background."""
@@ -144,6 +160,8 @@ class Supervisor:
         assert self._jobs.keys().isdisjoint(assignment.attempts), job.attempt
         self._jobs.update(dict.fromkeys(assignment.attempts, assignment))
         self._allocator.waiting.append(assignment)
+        if job.profile:
+            self._preparation.begin(assignment)
         self._allocator.place()
 
     def recall(self, attempts: Sequence[Attempt]) -> list[Attempt]:
@@ -242,6 +260,7 @@ class Supervisor:
                 self.kill(process.head.attempt, _NODE_STOPPED, grace_s)
         while self._allocator.waiting:
             self._refuse(self._allocator.waiting.popleft(), _NODE_STOPPED)
+        await self._preparation.close()
         await self._pool.close(grace_s)
 
     # --- who runs what ---
@@ -266,6 +285,7 @@ class Supervisor:
                 assignment.pending_kills,
                 assignment.may_repeat,
             )
+            each.is_prepared, each.interpreter = assignment.is_prepared, assignment.interpreter
             self._jobs[each.attempt] = each
         assignment.attempts = assignment.attempts[:start]
         return singles
@@ -289,6 +309,22 @@ class Supervisor:
         self._allocator.requeue(self._singles(assignment, started_count))
         self._allocator.place()
 
+    # --- what is heard of jobs that wait for their Python (PreparationEvents) ---
+
+    def differs(self, job: Job, fit: Fit) -> None:
+        """See `SupervisorEvents`."""
+        self._events.differs(job, fit)
+
+    def hand_back(self, assignment: Assignment) -> None:
+        """A job is returned to its owner."""
+        self._cut(assignment, 0)
+
+    def cannot_load(self, assignment: Assignment, reason: str) -> None:
+        """A job fails on this node."""
+        report = self._events.finished
+        for each in self._singles(assignment, 0):
+            self._loop.call_soon(self._finish, each, reason, lambda failed: report(replace(failed, is_unloadable=True)))
+
     # --- what is heard of processes (PoolEvents) ---
 
     def died(self, process: TaskProcess, end: str, refused: OSError | None) -> None:
@@ -301,7 +337,10 @@ class Supervisor:
         elif recalled and not is_shortage:
             # Without this limit, processes that end before they start the job would follow each other forever.
             recalled[0].death_count += 1
-            if recalled[0].death_count == _MAX_DEATHS:
+            python = recalled[0].interpreter.python if recalled[0].interpreter else ""
+            if recalled[0].death_count == _MAX_DEATHS and python:
+                self.cannot_load(recalled.pop(0), f"{python} cannot run tasks; the log of this node says why")
+            elif recalled[0].death_count == _MAX_DEATHS:
                 lost.append(recalled.pop(0))
         self._allocator.requeue(recalled)
         self._allocator.busy.pop(process.number, None)
@@ -429,6 +468,7 @@ class Supervisor:
                 ended.needs,
                 ended.is_out_of_memory,
                 ended.kept,
+                ended.is_unloadable,
             ),
             large,
             persist=head.job.persists(attempt),

@@ -325,7 +325,7 @@ class TaskProcess:
         self.progress.close()
 
     def _begin(self, assignment: Assignment) -> None:
-        self.capture.begin(assignment.attempt, assignment.job.name_of(assignment.attempt))
+        self.capture.begin(assignment.attempt, assignment.job.name_of(assignment.attempt), assignment.printed_bytes)
         self._events.started(self, assignment)
 
     def _flush_jobs(self) -> None:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from concurrent import futures
 from contextlib import nullcontext, suppress
 from dataclasses import fields
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import methodcaller
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 from weakref import WeakSet
@@ -29,14 +29,16 @@ from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
 from meshflow.ids import NO_NODE, NodeId
-from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
+from meshflow.models.job_needs import NeedOptions, RowNeeds, environment_name, split_needs
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import PendingArguments, digest_of, dump_arguments, dump_function, with_current_folder
+from meshflow.packing.environments import BoundFunction, Environments, Setting
 from meshflow.packing.placeholders import extract_futures
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import ArgumentProxy
+from meshflow.protocol.profile import Profile
 from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
@@ -45,7 +47,7 @@ from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
 from meshflow.session.connection.call_results import settle
 from meshflow.session.connection.mesh import Mesh
-from meshflow.sources.program import ProgramCode
+from meshflow.sources.program import ProgramCode, folder_of
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import call_settings
 
@@ -56,7 +58,7 @@ _BATCH_COUNT = 1024
 """The number of calls that are submitted together, so that nodes can start the first calls while the last ones are
 pickled. An event loop does its other work in between."""
 
-_INNER_OPTIONS = ("resources", "home")
+_INNER_OPTIONS = ("resources", "home", "environment")
 
 
 class CallOptions(Struct):
@@ -77,6 +79,8 @@ class CallOptions(Struct):
     """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
     home: NodeId = NO_NODE
     """For adapters that know which results will meet: the node on which the call runs best."""
+    environment: str = ""
+    """As in `NeedOptions`."""
 
     def __post_init__(self) -> None:
         """Raises:
@@ -104,11 +108,14 @@ class CallOptions(Struct):
         for name in changes:
             if name not in known and name not in _INNER_OPTIONS:  # They come with `asdict` of other options.
                 raise TypeError(f"calls have no option {name!r}; there are {', '.join(known)}")
+        changes = {**changes, "environment": None} if changes.get("environment") == "" else changes
         changed = replace(self, **{name: value for name, value in changes.items() if name not in of_needs})
         given = changed._resources() | {name: value for name, value in changes.items() if name in of_needs}
         if not given:
             return changed
         split_needs("the call", changed.timeout_s, given)
+        if "environment" in given:
+            changed = replace(changed, environment=environment_name("the call", given.pop("environment")))
         if isinstance(named := given.get("needs"), Mapping):  # Options are keys.
             given["needs"] = tuple(named.items())
         return replace(changed, resources=tuple(given.items()))
@@ -143,9 +150,11 @@ class PreparedFunction:
         module_count: int = 0,
         profile: bytes = b"",
         module_streams: Sequence[random_streams.Stream] = (),
+        environment: str = "",
     ) -> None:
         """`trailer` describes the modules that the function imports (`sources/program.py`). It is not older than
         `module_count`. `profile` is that of the program, and `module_streams` are the random generators in its modules.
+        `environment` is the digest of the declared one.
 
         Raises:
         TypeError: it cannot be called, or only within an event loop. UsageError: it is a workflow, which is no call.
@@ -153,16 +162,19 @@ class PreparedFunction:
         """
         if isinstance(function, WorkflowFunction):
             raise UsageError(f"{function.name!r} is a workflow: start a run of it by client.submit(workflow, {{...}})")
-        self.module_count = module_count
+        self.options, self.module_count = options, module_count
         self.pending_trailer: futures.Future[bytes] | None = None
         """A trailer that a thread is still creating. Calls are sent only with it."""
         managed_count = manager_proxies.pickled_count
         thread, own_generators = call_settings.current(), list[object]()
-        digest, self.code, self._data = dump_function(function, thread.trailer + trailer, own_generators)
+        bound = partial(BoundFunction, environment) if environment else lambda each: each
+        digest, self.code, self._data = dump_function(bound(function), thread.trailer + trailer, own_generators)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.
 
-            digest, self.code, self._data = dump_function(ObservedFunction(function), thread.trailer + trailer, [])
+            digest, self.code, self._data = dump_function(
+                bound(ObservedFunction(function)), thread.trailer + trailer, []
+            )
         self._streams = thread.generators(own_generators, module_streams)
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
@@ -176,6 +188,8 @@ class PreparedFunction:
             needs, self._row_needs = options.needs(name)
             self._function = replace(self._function, needs=needs)
         self._key = function_key(function) if options.cache else None
+        if self._key and environment:
+            self._key += environment
         if options.home:
             self._function = replace(self._function, home=options.home)
 
@@ -230,6 +244,13 @@ class PreparedFunction:
             self._function = replace(self._function, digest=digest + before[len(digest) :])
         depth, needs = call.function.depth, call.function.needs
         call.function = replace(self._function, depth=depth, needs=needs) if depth or needs else self._function
+
+    def use_profile(self, profile: bytes, call: Call) -> None:
+        """Give a call, and all later ones, this profile."""
+        if profile != self._function.profile:
+            self._function = replace(self._function, profile=profile)
+        if profile != call.function.profile:
+            call.function = replace(call.function, profile=profile)
 
     def empty_call(self) -> Call:
         """A call without arguments, for use with `fill`."""
@@ -297,6 +318,8 @@ class Calls:
         self.is_closed = False
         self._start_sender = start_sender
         self._program = program
+        self._profiles: dict[str, tuple[Profile, bytes, str]] = {}
+        """By the option `environment`: the profile of the program, and the result of `_profile` for it."""
         self._lock = threading.Lock()
         self._sender: CallSender | None = None
         self._deferred = DeferredCalls()
@@ -365,7 +388,9 @@ class Calls:
                         if (pending := prepared.pending_trailer) is not None:
                             yield pending
                             prepared.attach(pending.result(), call)
-                if prepared.code is not code or (options.resources and batch and call.function != batch[0].function):
+                if prepared.code is not code or (
+                    batch and call.function is not (last := batch[-1].function) and call.function != last
+                ):
                     if batch:
                         sender.send(batch, code)
                     batch, code = [], prepared.code
@@ -437,8 +462,18 @@ class Calls:
         self, options: CallOptions, function: Callable[..., object], trailer: bytes, module_count: int
     ) -> PreparedFunction:
         assert self._program is not None
-        profile, generators = self._program.profile(function), self._program.values.generators
-        return PreparedFunction(options, function, trailer, module_count, profile, generators)
+        profile, environment = self._profile(options, function)
+        generators = self._program.values.generators
+        return PreparedFunction(options, function, trailer, module_count, profile, generators, environment)
+
+    def _profile(self, options: CallOptions, function: object = None) -> tuple[bytes, str]:
+        """The profile for calls with these options, and the digest of their declared environment."""
+        assert self._program is not None
+        common, name = self._program.profile(function), options.environment
+        if (known := self._profiles.get(name)) is None or known[0] is not common:
+            setting = Environments().setting(name, folder_of(), runs_functions=True) if name else Setting()
+            known = self._profiles[name] = common, setting.applied(common).encoded(), setting.digest
+        return known[1:]
 
     def _add_modules(self, prepared: PreparedFunction, call: Call) -> None:
         """Add modules to a call, if one of its arguments belongs to a module that was not sent before."""
@@ -449,6 +484,8 @@ class Calls:
                 prepared.attach(trailer, call)
             else:
                 prepared.pending_trailer = trailer
+        if self._program is not None:
+            prepared.use_profile(self._profile(prepared.options)[0], call)
 
     def _defer(self, prepared: PreparedFunction, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
         """Submit a call as soon as the futures among its arguments have results."""

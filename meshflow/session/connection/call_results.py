@@ -1,12 +1,13 @@
 """Converts the answers of processes to results and errors, for the futures of ended calls."""
 
+from collections.abc import Callable
 from concurrent.futures import InvalidStateError
 from typing import Any, Protocol
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.errors import UsageError
-from meshflow.packing.calls import load_results, unpack_flat
+from meshflow.packing.calls import handed_back, load_results, unpack_flat
 
 
 class Outcome(Protocol):
@@ -29,13 +30,16 @@ class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
 
-def settle_batch(ended: CallResults) -> int:
-    """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one."""
+def settle_batch(ended: CallResults, hand_back: Callable[[Call, str], bool] = lambda *_: False) -> int:
+    """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one.
+    `hand_back` gets those that have failed of their node's packages, and returns whether another node will try."""
     count = 0
     try:
-        results = load_results(ended.results or unpack_flat(ended.value))
-        for call, (is_result, value) in zip(ended.calls, results, strict=False):
-            settle(call, is_result, value)
+        packed = ended.results or unpack_flat(ended.value)
+        for call, (is_result, value) in zip(ended.calls, load_results(packed), strict=False):
+            reason = "" if is_result else handed_back(packed[count], may_repeat=not call.function.at_most_once)
+            if not (reason and hand_back(call, reason)):
+                settle(call, is_result, value)
             count += 1
         if not count and ended.held is None:
             raise ValueError("there is none")

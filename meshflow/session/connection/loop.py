@@ -648,6 +648,8 @@ class ClientLoop:
             with suppress(Exception):  # The program may have replaced them by anything.
                 notebook.write(stream, self._decoder.text_of(chunk))
         caller.printed.clear()
+        while caller.fits.notes:
+            _LOG.warning("%s", caller.fits.notes.pop(0))
         while caller.lacking:
             calls, code, keys = caller.lacking.pop()
             self._results.returned(calls, code, set(keys), any(key.startswith(PREFIX) for key in keys))
@@ -664,7 +666,7 @@ class ClientLoop:
             self._results.deliver()
 
     def _settle_batch(self, ended: CallResults) -> None:
-        count = settle_batch(ended)
+        count = settle_batch(ended, lambda call, reason: self._caller.hand_back(ended.node, (call,), reason))
         if (held := ended.held) is not None and count < len(ended.calls):
             holder = self._by_id.get(held.value.holder)
             is_near = holder is not None and self._caller.lease_supply.is_local(holder)

@@ -10,6 +10,7 @@ Invariants:
 4. A mesh with outdated nodes gets no work and no requests to its store. Its nodes can be listed and stopped.
 """
 
+import math
 import socket
 import time
 from collections import deque
@@ -346,8 +347,11 @@ class Mesh:
         finally:
             link.close()
 
-    def ask_each(self, members: Sequence[Member], ask: Callable[[Member, int], Message]) -> dict[NodeId, Message]:
-        """The answers of all answering members to `ask(member, number)`. There is one waiting time for all of them."""
+    def ask_each(
+        self, members: Sequence[Member], ask: Callable[[Member, int], Message], max_s: float = math.inf
+    ) -> dict[NodeId, Message]:
+        """The answers of all answering members to `ask(member, number)`. There is one waiting time for all of them, of
+        at most `max_s`."""
         number = self._next_number()
         links: dict[NodeId, Link] = {}
         answers: dict[NodeId, Message] = {}
@@ -357,7 +361,7 @@ class Mesh:
                 for member in members[start : start + _AT_ONCE]:
                     links[member.id] = self._dial(member.destination)
                     links[member.id].send(ask(member, number))
-            self._collect(links, number, answers, self._timeout_s)
+            self._collect(links, number, answers, min(self._timeout_s, max_s))
         finally:
             for link in links.values():
                 link.close()

@@ -15,6 +15,7 @@ from meshflow.core.reasons import (
     Reason,
     Task,
     all_started,
+    build_of,
     failed_tasks,
     failures,
     of_raises,
@@ -114,7 +115,8 @@ def explain_run(
         elif with_output and view.state.is_final:
             reason = replace(reason, traceback=view.reason.partition("\n")[2])
         if with_output:
-            said = (Reason("note", "note:", sentence) for sentence in notes.sentences(view.notes))
+            misfits = dict.fromkeys(text for dag in view.dags.values() for text in dag.misfits)
+            said = (Reason("note", "note:", sentence) for sentence in (*notes.sentences(view.notes), *misfits))
             reason = replace(reason, because=(*reason.because, *said))
         return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
     finder = finder or TaskFinder(view)
@@ -263,7 +265,8 @@ def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> lis
     texts: dict[tuple[str, str, bool], str] = {}
     found = []
     for index, task in enumerate(dag.tasks):
-        if task.state is State.QUEUED and task.next_at is not None:
+        is_building = task.state is State.RUNNING and build_of(task, nodes)
+        if is_building or (task.state is State.QUEUED and task.next_at is not None):
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
             if (key := (task.queue, task.needs, task.at_most_once)) not in texts:
@@ -287,7 +290,10 @@ def _node(report: NodeReport) -> Node:
     member, status = report.member, report.status
     running = () if status is None else tuple([name for _, name, _ in status.running])
     held = status.owned if status is not None and status.is_behind else ()
-    names = {attempt: name for attempt, name, _ in status.running} if status and status.booked else {}
+    names = (
+        {attempt: name for attempt, name, _ in status.running} if status and (status.booked or status.builds) else {}
+    )
     booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
-    has = member.resources, (*booked,), member.is_guest, member.pools
+    builds = [(names[each], name) for each, name in (status.builds if status else ()) if each in names]
+    has = member.resources, (*booked,), member.is_guest, member.pools, (*builds,)
     return Node(member.name, member.queues, member.slots, running, member.is_draining, held, *has)

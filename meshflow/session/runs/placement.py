@@ -50,9 +50,13 @@ def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -
 def _in_folder(dag: DagDefinition, folder: str) -> DagDefinition:
     bundles = {old: bound_to_folder(data, folder) for old, data in dag.payloads.items()}
     spec = _with_tasks(dag, "payload", {old: new for old, (new, _) in bundles.items()}).spec
-    if (profile := profile_of(spec.profile)).warm:
-        spec = replace(spec, profile=replace(profile, warm=digest(profile.warm, folder)).encoded())
-    return DagDefinition(spec, dict(bundles.values()))
+
+    def own(encoded: bytes) -> bytes:
+        profile = profile_of(encoded)
+        return replace(profile, warm=digest(profile.warm, folder)).encoded() if profile.warm else encoded
+
+    others = tuple((own(profile), tuple(bundles[old][0] for old in codes)) for profile, codes in spec.other_profiles)
+    return DagDefinition(replace(spec, profile=own(spec.profile), other_profiles=others), dict(bundles.values()))
 
 
 def _in_pool(dag: DagDefinition, pool: str) -> DagDefinition:

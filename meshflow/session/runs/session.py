@@ -150,6 +150,7 @@ class Session:
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import for_nodes, save_data
+        from meshflow.session.runs.fit_check import refuse_old_nodes, warn_of_misfits
         from meshflow.session.runs.placement import check_placement, placed
         from meshflow.session.runs.start_times import start_of
         from meshflow.sources.script import current_folder
@@ -163,6 +164,8 @@ class Session:
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self.mesh)
+        if submission.environments.locks:
+            refuse_old_nodes(self.mesh)
         submission = placed(for_nodes(submission, self.mesh), placement)
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
@@ -175,6 +178,7 @@ class Session:
                 if isinstance(answer, Refused):
                     raise UsageError(f"workflow {record.name!r} cannot be submitted: {answer.reason}")
         self.mesh.hint(RunOpen(record.run))
+        warn_of_misfits(run, submission.dags.values(), self.mesh)
         if submission.has_needs:
             from meshflow.session.runs.unmet_needs import warn_of_unmet_needs
 

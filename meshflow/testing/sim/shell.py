@@ -13,6 +13,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
+    Compare,
     DropBlobs,
     Effect,
     Emit,
@@ -171,7 +172,7 @@ class Shell:
                     self._shelf.fetch(values, partial(self._on_fetched, run))
                 case DropBlobs(run=run, keys=keys):
                     self._shelf.drop(run, keys)
-                case NotifyStopping() | Forget():
+                case NotifyStopping() | Forget() | Compare():
                     pass
                 case _:
                     assert_never(effect)

@@ -1,0 +1,255 @@
+"""Chooses the Python for the jobs with some profile: that of their declared environment, which is made if necessary;
+else the node's own; or the submitter's, if this host has it, and it fits better.
+
+Other Pythons are looked at, and environments are made, by child processes, because their disks may hang.
+"""
+
+import asyncio
+import os
+import sys
+from collections import OrderedDict, deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from meshflow.ids import RunId
+from meshflow.interpreter.installed_packages import Installed, installed, is_standard, package_folders
+from meshflow.interpreter.loaded_modules import INSTALLED
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.processes.supervisor.launcher import task_environment
+from meshflow.protocol.environment import Environment
+from meshflow.protocol.profile import ACTIVATED, ACTIVATED_PYTHON, Interpreter, profile_of
+from meshflow.protocol.software import PYTHON_PACKAGE, Fit, Software
+from meshflow.protocol.structs import Struct, field, msgspec
+from meshflow.system import pinned_code
+
+if TYPE_CHECKING:
+    from meshflow.environments.builds import Built
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_VALID_S = 5.0
+"""A choice is made again after this time, and for each run, because packages may have been installed."""
+
+_KNOWN_S = 60.0
+"""The time for which the packages of another Python, and the failure of a build within a run, are remembered."""
+
+_PROBE_S = 30.0
+_MAX_KEPT = 256
+_REASON_LINES = 20
+_LINE_BYTES = 16 * 1024 * 1024
+
+_PROBE = """\
+import sys
+sys.path += [folder for folder in sys.argv[1:] if folder not in sys.path]
+import cloudpickle, msgspec
+from meshflow.interpreter.installed_packages import installed
+print("\\n" + msgspec.json.encode(installed()).decode())
+"""
+
+
+class Choice(Struct):
+    """Where jobs run."""
+
+    interpreter: Interpreter | None = None
+    """None: in the node's own Python."""
+    fit: Fit = Fit()
+    problem: str = ""
+    """Why they cannot run on this node."""
+
+
+class _Child(Struct, frozen=False, eq=False):
+    """A probe or a build."""
+
+    listeners: list[Callable[[str], None]] = field(default_factory=list)
+    task: "asyncio.Task[tuple[bytes, str]] | None" = None
+    """Its result is the last line of the output, and the reason of a failure."""
+
+
+class Interpreters:
+    """The choices of a node. `root` is the folder of its environments. `printed` gets each line of a build, with the
+    run and the profile that wait for it."""
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, root: str, printed: Callable[[RunId, bytes, str], None]
+    ) -> None:
+        self._loop, self._root, self._printed = loop, root, printed
+        self._choices: OrderedDict[tuple[RunId, bytes], tuple[Choice, float]] = OrderedDict()
+        """Each with the time until which it holds."""
+        self._pending: dict[tuple[RunId, bytes], list[Callable[[Choice], None]]] = {}
+        self._probed: OrderedDict[object, tuple[Installed | None, float]] = OrderedDict()
+        self._children: dict[object, _Child] = {}
+        self._is_renewing = False
+
+    def choose(self, run: RunId, profile: bytes, then: Callable[[Choice], None]) -> Choice | None:
+        """The choice for the jobs of a run. None: it takes time, and `then` gets it later."""
+        key = run, profile
+        if (known := self._choices.get(key)) is not None and self._loop.time() < known[1]:
+            return known[0]
+        if key not in self._pending and (choice := self._begin(key)) is not None:
+            _remember(self._choices, key, (choice, self._loop.time() + _VALID_S))
+            return choice
+        self._pending.setdefault(key, []).append(then)
+        return None
+
+    async def close(self) -> None:
+        """End all probes and builds."""
+        self._pending.clear()
+        tasks = [child.task for child in self._children.values() if child.task]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _finish(self, key: tuple[RunId, bytes], choice: Choice) -> None:
+        _remember(self._choices, key, (choice, self._loop.time() + (_KNOWN_S if choice.problem else _VALID_S)))
+        for then in self._pending.pop(key, ()):
+            then(choice)
+
+    def _begin(self, key: tuple[RunId, bytes]) -> Choice | None:
+        profile = profile_of(key[1])
+        if profile.environment is not None:
+            return self._declared(key, profile.environment, profile.runs_functions)
+        return Choice() if profile.software is None else self._closest(key, profile.software)
+
+    # --- the submitter's Python ---
+
+    def _closest(self, key: tuple[RunId, bytes], software: Software) -> Choice | None:
+        own = installed().fit(software)
+        is_own = software.python == sys.executable and software.folders == tuple(package_folders())
+        if is_own or not (own.grade or own.doubt_count):
+            return Choice(None, own)
+        place = software.python, software.folders, software.digest
+        if (known := self._probed.get(place)) is not None and self._loop.time() < known[1]:
+            return _better(software, own, known[0])
+
+        def probed(output: bytes, problem: str) -> None:
+            found = None
+            with suppress(msgspec.MsgspecError):
+                found = None if problem else msgspec.json.decode(output, type=Installed)
+            _remember(self._probed, place, (found, self._loop.time() + _KNOWN_S))
+            self._finish(key, _better(software, own, found))
+
+        pinned_code.pin()
+        command = [software.python, "-P", "-c", pinned_code.prelude + _PROBE, *software.folders]
+        self._start(place, command, b"", _variables_of(software), _PROBE_S, probed)
+        return None
+
+    # --- declared environments ---
+
+    def _declared(self, key: tuple[RunId, bytes], environment: Environment, runs_functions: bool) -> Choice | None:
+        from meshflow.environments import builds, places, upkeep  # Most nodes need none.
+
+        pinned_code.pin()
+        root = places.root_of(self._root)
+        if not self._is_renewing:
+            self._is_renewing = True
+            upkeep.keep_renewing(root)
+        if environment.digest not in self._children and (built := builds.find(environment, root)):
+            return Choice(_activated(built, runs_functions))
+
+        def made(output: bytes, problem: str) -> None:
+            found = None if problem else _activated(builds.Built.from_json(output), runs_functions)
+            self._finish(key, Choice(found, problem=problem))
+
+        command, given = builds.make_command(environment, root)
+        child = self._start(environment.digest, command, given, {}, None, made)
+        child.listeners.append(lambda line: self._printed(*key, line))
+        return None
+
+    # --- child processes ---
+
+    def _start(
+        self,
+        name: object,
+        command: Sequence[str],
+        given: bytes,
+        variables: dict[str, str],
+        limit_s: float | None,
+        then: Callable[[bytes, str], None],
+    ) -> _Child:
+        """Run a command, unless one of this `name` is running. `then` gets its result."""
+        child = self._children.setdefault(name, _Child())
+        if child.task is None:
+            child.task = self._loop.create_task(_run(child, command, given, variables, limit_s))
+            child.task.add_done_callback(lambda _: self._children.pop(name))
+        child.task.add_done_callback(lambda task: None if task.cancelled() else then(*task.result()))
+        return child
+
+
+async def _run(
+    child: _Child, command: Sequence[str], given: bytes, variables: dict[str, str], limit_s: float | None
+) -> tuple[bytes, str]:
+    pipe, lines = asyncio.subprocess.PIPE, deque[str](maxlen=_REASON_LINES)
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *("/bin/sh", "-c", 'exec "$@"', "sh", *command),  # A disk that hangs must not block this call.
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            env=task_environment() | variables,
+            limit=_LINE_BYTES,
+            start_new_session=True,  # The node handles Ctrl-C at its terminal.
+        )
+    except (OSError, ValueError) as problem:
+        return b"", f"no process can be started for it: {problem}"
+    assert process.stdin is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    try:
+        async with asyncio.timeout(limit_s):
+            process.stdin.write(given)
+            process.stdin.close()
+            async for line in process.stderr:
+                lines.append(line.decode(errors="replace"))
+                for listener in child.listeners:
+                    listener(lines[-1])
+            output, code = await process.stdout.read(), await process.wait()
+    except (TimeoutError, ValueError):
+        return b"", "it gives no answer"
+    finally:
+        if process.returncode is None:
+            process.terminate()
+    return output.strip().rpartition(b"\n")[2], _reason(lines, code) if code else ""
+
+
+def _reason(lines: Sequence[str], code: int) -> str:
+    text = "".join(lines).strip()
+    return text[max(0, text.rfind("the environment ")) :] or f"its build has ended with code {code}"
+
+
+def _remember(known: OrderedDict[K, V], key: K, value: V) -> None:
+    known[key] = value
+    if len(known) > _MAX_KEPT:
+        known.popitem(last=False)
+
+
+def _variables_of(software: Software) -> dict[str, str]:
+    """Those that decide where the submitter's Python finds its modules."""
+    targets = [folder for folder in software.folders if not folder.endswith(INSTALLED)]
+    return {"PYTHONPATH": os.pathsep.join(targets), "PYTHONHOME": ""}
+
+
+def _better(software: Software, own: Fit, theirs: Installed | None) -> Choice:
+    fit = own if theirs is None else theirs.fit(software, software.python)
+    if theirs is None or (own.grade, own.doubt_count) <= (fit.grade, fit.doubt_count):
+        return Choice(None, own)
+    # A task may import what only the node has.
+    last = [*map(os.path.abspath, sys.path)] if theirs.versions.get(PYTHON_PACKAGE) == PYTHON else []
+    last = [folder for folder in last if not is_standard(folder)]
+    variables = tuple(_variables_of(software).items())
+    folders = (*software.folders, *last)
+    return Choice(Interpreter(theirs.digest, variables, software.python, folders, "", pinned_code.prelude), fit)
+
+
+def _activated(built: "Built", runs_functions: bool) -> Interpreter:
+    from meshflow.environments import places, upkeep
+
+    all_variables = built.activated(os.environ)
+    variables = {name: all_variables[name] for name in built.variables}
+    variables |= {ACTIVATED: " ".join(variables), ACTIVATED_PYTHON: built.python}
+    if not runs_functions:
+        return Interpreter(built.prefix, tuple(variables.items()))
+    variables |= {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
+    links = upkeep.local_folder().ready() / places.digest_of(built.prefix, sys.prefix, __file__) / INSTALLED[0]
+    return Interpreter(built.prefix, tuple(variables.items()), built.python, (), str(links), pinned_code.prelude)

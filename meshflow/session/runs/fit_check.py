@@ -1,0 +1,76 @@
+"""Tells a submitter at once which nodes have other packages than the work was written with.
+
+Only nodes whose packages have another digest are asked, one of each host and digest. The owner of the run decides by
+itself (`core/dispatch/fits.py`).
+"""
+
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+
+from meshflow.errors import UsageError
+from meshflow.ids import RunId
+from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.member import Member
+from meshflow.protocol.profile import profile_of
+from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Role
+from meshflow.session.connection.mesh import Mesh, NoMesh
+
+_LOG = logging.getLogger(__name__)
+
+_ANSWER_S = 3.0
+
+told: set[str] = set()
+"""The parts of the sentences that this program has logged, as in `notes_of`."""
+
+_checked: set[int] = set()
+"""Hashes of the packages, queues and nodes for which it has asked."""
+
+
+def refuse_old_nodes(mesh: Mesh) -> None:
+    """Raises:
+    UsageError: some would not know a declared environment.
+    """
+    if any(member.build < FITS_BUILD for member in mesh.living()):
+        mesh.nodes()  # They may have been replaced since this client has last heard of them.
+    if old := [member.name for member in mesh.living() if member.build < FITS_BUILD]:
+        raise UsageError(f"older nodes make no environments; upgrade {', '.join(old)}: meshflow up --restart")
+
+
+def warn_of_misfits(run: RunId, dags: Iterable[DagDefinition], mesh: Mesh) -> None:
+    """Log a warning for each difference of which this program was not `told` yet."""
+    members = [member for member in mesh.living() if member.software and not member.is_draining]
+    for dag in dags:
+        software = profile_of(dag.spec.profile).software
+        if software is None or all(member.software == software.digest for member in members):
+            continue
+        for profile, queues in dag.spec.profiles.items():
+            own = profile_of(profile).software
+            case = hash((own, *queues, *(member.id for member in members)))
+            if own is not None and case not in _checked and any(each.role < Role.INDIRECT for each in own.packages):
+                _checked.add(case)
+                with suppress(NoMesh):
+                    _warn(run, profile, queues, members, mesh)
+
+
+def _warn(run: RunId, profile: bytes, queues: Iterable[str], members: list[Member], mesh: Mesh) -> None:
+    from meshflow.core.dispatch.fits import notes_of  # Most meshes have the submitter's packages.
+
+    software = profile_of(profile).software
+    members = [member for member in members if any(queue in member.queues for queue in queues)]
+    asked = {(each.host, each.software): each for each in members if software and each.software != software.digest}
+    answers = mesh.ask_each([*asked.values()], partial(_question, run, profile), _ANSWER_S)
+    fits = {kind: found.fit for kind, each in asked.items() if isinstance(found := answers.get(each.id), FitAnswer)}
+    for queue in queues:
+        serving = [member for member in members if queue in member.queues]
+        for subject, text in notes_of(
+            {each.name: fits.get((each.host, each.software), Fit()) for each in serving}
+        ).items():
+            if subject not in told:
+                told.add(subject)
+                _LOG.warning("%s", text)
+
+
+def _question(run: RunId, profile: bytes, _member: Member, number: int) -> AskFit:
+    return AskFit(number, run, profile)
