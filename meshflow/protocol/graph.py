@@ -227,12 +227,12 @@ class DagSpec(Struct, tag=82):
     """Those that some tasks have in place of `profile`, each with the digests of their payloads."""
 
     @property
-    def profiles(self) -> dict[bytes, dict[str, None]]:
-        """The profiles of its tasks, each with their queues."""
+    def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:
+        """The profiles of its tasks, each with their queues and needs."""
         others = {code: profile for profile, codes in self.other_profiles for code in codes}
-        found: dict[bytes, dict[str, None]] = {}
+        found: dict[bytes, dict[tuple[str, str], None]] = {}
         for task in self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks:
-            found.setdefault(others.get(task.payload, self.profile), {})[task.queue] = None
+            found.setdefault(others.get(task.payload, self.profile), {})[task.queue, task.needs] = None
         return found
 
     @property

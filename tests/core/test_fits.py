@@ -48,7 +48,7 @@ class Owner:
         assert self.sends(ANN) == Grade.OTHER
 
     def sends(self, node) -> int:
-        return self.fits.refused_grade("task", PROFILE, "code", node)
+        return self.fits.refused_grade(("task", ""), PROFILE, node)
 
     def hears(self, node, fit, now=0.0) -> None:
         self.fits.answered(node, FitAnswer(0, RUN, profile_key(PROFILE), fit), now)
@@ -87,9 +87,9 @@ def test_user_is_told_before_work_goes_to_a_node_that_was_avoided() -> None:
 
 def test_code_that_no_node_loads_fails_and_keeps_no_other_code_away() -> None:
     owner = Owner()
-    assert owner.fits.hand_back(ANN, "task", "code", "ImportError: x\nTraceback")
+    assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x\nTraceback")
     assert (owner.takers(), owner.takers("other")) == ([BOB], [ANN, BOB])
-    assert not owner.fits.hand_back(BOB, "task", "code", "ImportError: x")
+    assert not owner.fits.hand_back(BOB, ("task", ""), "code", "ImportError: x")
 
 
 def test_node_that_cannot_compare_is_no_refuge() -> None:

@@ -126,6 +126,25 @@ def test_work_that_fits_nowhere_runs_on_the_closest_node(mesh: RealMesh, way: st
     assert said.count("node newer has gauge 3.1.4 instead of 2.2.7; no node fits better") == 1
 
 
+@pytest.mark.parametrize("way", WAYS)
+def test_work_with_needs_goes_to_the_best_node_that_has_them(mesh: RealMesh, way: str) -> None:
+    start(mesh, small={"gauge": "2.2.7"})
+    mesh.command[0] = python_with(mesh.folder / "large", gauge="3.1.4")
+    mesh.start("large", slots=2)
+    mesh.await_ready("large")
+    mesh.await_nodes(2)
+    program = ELSEWHERE + AT_TOP.replace("client.map", "client.options(cpus=2).map").replace(
+        "(version)", "(version, cpus=2)"
+    )
+    own = python_with(mesh.folder / "own", gauge="2.2.7")
+    found, said = run(mesh, own, program, way)
+    assert (found, said.count("no node fits better"), "runs elsewhere" in said) == (["3.1.4"], 1, False)
+    shutil.rmtree(next(mesh.folder.glob("large/lib/*/site-packages/gauge-*")))
+    next(mesh.folder.glob("large/lib/*/site-packages/gauge.py")).unlink()
+    with pytest.raises(AssertionError, match="on node 'large', which has no gauge"):
+        run(mesh, own, program, way)
+
+
 def test_last_number_passes_with_a_note_and_errors_name_it(mesh: RealMesh) -> None:
     start(mesh, node={"gauge": "2.2.9"})
     own = python_with(mesh.folder / "own", gauge="2.2.7")

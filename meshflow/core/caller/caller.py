@@ -482,7 +482,7 @@ class Caller:
             function = calls_queue.function
             attempt = Attempt(self._run, number, 1, _EPOCH)
             name, queue, profile = function.name, function.queue, function.profile
-            refused = self.fits.refused_grade(queue, profile, function.digest, to)
+            refused = self.fits.refused_grade((queue, function.needs), profile, to)
             if self.lease_supply.may_serve(to, function):
                 self._leases.request(number, to, function.lane)
                 self._active.put(attempt, to, now)

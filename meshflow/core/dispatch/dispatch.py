@@ -24,13 +24,13 @@ import math
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Protocol
 
-from meshflow.core.dispatch.needs_queue import RESTRICTED, NeedsQueue, Order, unrestricted
+from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
+from meshflow.core.dispatch.restriction import Grades, best_of, restricted, unrestricted
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.resources import DURATION, total_of
-from meshflow.protocol.software import FITS_BUILD, Grade
 from meshflow.protocol.structs import Struct, field, replace
 
 _MAX_CODES_KNOWN = 4096
@@ -112,13 +112,10 @@ def _with_permanent_queues(member: Member) -> Member:
     return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
 
 
-def _with_restricted_queue(members: Sequence[Member], name: str, grades: Mapping[NodeId, int]) -> list[Member]:
-    """A node that differs a little is as good as one that fits. One that cannot compare may differ."""
+def _with_restricted_queue(members: Sequence[Member], name: str, grades: Grades) -> list[Member]:
     serving = [member for member in members if unrestricted(name) in member.queues and not member.is_draining]
-    least = {member.id: Grade.NEAR if member.build >= FITS_BUILD else Grade.OTHER for member in serving}
-    known = {node: max(grade, grades.get(node, grade)) for node, grade in least.items()}
-    best = min(known.values(), default=Grade.SAME)
-    return [replace(each, queues=(*each.queues, name)) if known.get(each.id) == best else each for each in members]
+    best = {member.id: None for member in best_of(serving, grades)}
+    return [replace(each, queues=(*each.queues, name)) if each.id in best else each for each in members]
 
 
 class Allotment(Struct):
@@ -180,8 +177,7 @@ class Dispatcher:
         self._builds: dict[NodeId, int] = {}
         self._members: Sequence[Member] = ()
         self._names: dict[NodeId, str] = {}
-        self._restricted: dict[str, Mapping[NodeId, int]] = {}
-        """The grades of the nodes for each restricted queue."""
+        self._restricted = self.with_needs.grades
         self._serving: dict[str, list[NodeId]] = {}
         """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
         self._turns: dict[str, int] = {}
@@ -244,10 +240,10 @@ class Dispatcher:
             serving = self._serving.get(name, ())
             line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
 
-    def restrict(self, queue: str, key: str, grades: Mapping[NodeId, int]) -> str:
+    def restrict(self, queue: str, key: str, grades: Grades) -> str:
         """The name of a queue that only those nodes of `queue` serve which have the best of these `grades`, now and
         after any change of the members. The same `key` gives the same queue."""
-        name = f"{queue}{RESTRICTED}{key}"
+        name = restricted(queue, key)
         self._restricted[name] = grades
         self.set_members(self._members)
         return name
@@ -258,6 +254,10 @@ class Dispatcher:
             del self._restricted[name]
             self._turns.pop(name, None)
             self.set_members(self._members)
+
+    def able(self, queue: str, needs: str) -> Sequence[NodeId]:
+        """The nodes that take jobs of this queue with these needs."""
+        return [member.id for member in self.with_needs.able(queue, needs)] if needs else self.serving(queue)
 
     def name(self, member: NodeId) -> str:
         """The name of a node."""

@@ -13,7 +13,7 @@ Invariants:
 
 import math
 import shlex
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.reasons import format_names
@@ -24,10 +24,14 @@ from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Grade
 
 _AGAIN_S = 30.0
 
-_MAX_CODES = 16
+_MAX_CODES = _MAX_LINES = 16
 
 _MAX_NOTES, _MAX_TOLD = 3, 32
 """The limits for the notes about some work, and for all of a run or client."""
+
+
+Line = tuple[str, str]
+"""The queue and the needs of a job."""
 
 
 class Fits:
@@ -41,16 +45,17 @@ class Fits:
         self._run, self._dispatcher = run, dispatcher
         self._profiles: dict[str, bytes] = {}
         """Those of the jobs that were sent, by their keys."""
-        self._queues: dict[bytes, dict[str, None]] = {}
+        self._sent: dict[bytes, dict[Line, None]] = {}
+        """The first kinds of jobs that were sent with each of them."""
         self._fits: dict[bytes, dict[NodeId, Fit]] = {}
         self._unloadable: dict[str, dict[NodeId, None]] = {}
         """The nodes that could not load some code, by its digest."""
-        self._lines: dict[tuple[str, bytes, str], str] = {}
+        self._queues: dict[tuple[str, bytes, str], str] = {}
         """The restricted queues, by queue, profile and code."""
         self._ask_at: dict[bytes, float] = {}
         """For the profiles that some node does not fit."""
-        self._forced: dict[tuple[str, NodeId], str] = {}
-        """By queue, the nodes that have got jobs although they differ, and how."""
+        self._forced: dict[NodeId, str] = {}
+        """The nodes that have got jobs although they differ, and how."""
         self._told: dict[str, None] = {}
 
     @property
@@ -63,23 +68,26 @@ class Fits:
         code = self._shared(code)
         if profile not in self._ask_at and code not in self._unloadable:
             return queue
-        line = queue, profile, code if code in self._unloadable else ""
-        if line not in self._lines:
-            self._restrict(line)
-        return self._lines[line]
+        kind = queue, profile, code if code in self._unloadable else ""
+        if kind not in self._queues:
+            self._restrict(kind)
+        return self._queues[kind]
 
-    def refused_grade(self, queue: str, profile: bytes, code: str, node: NodeId) -> int:
+    def refused_grade(self, line: Line, profile: bytes, node: NodeId) -> int:
         """The `refused_grade` of a job that is sent to a node now."""
         if not profile:
             return 0
-        if queue not in self._queues.get(profile, ()):
-            self._queues.setdefault(profile, {})[queue] = None
+        if line not in (sent := self._sent.setdefault(profile, {})) and len(sent) < _MAX_LINES:
+            sent[line] = None
             self._profiles[profile_key(profile)] = profile
         if profile not in self._fits or (fit := self._fits[profile].get(node)) is None or fit.grade < Grade.OTHER:
             return Grade.OTHER
-        if self._forced.get((queue, node)) != fit.differences:
-            self._forced[queue, node] = fit.differences
-            self._tell(profile, queue, self._unloadable.get(self._shared(code), {}))
+        if self._forced.get(node) != fit.differences:
+            self._forced[node] = fit.differences
+            alike = [
+                each for each in self._comparing((line,)) if self._fits[profile].get(each, Fit()).grade >= fit.grade
+            ]
+            self._tell(profile, [node, *alike])
         return fit.grade + 1
 
     def answered(self, node: NodeId, answer: FitAnswer, now: float) -> None:
@@ -91,24 +99,25 @@ class Fits:
         if answer.fit.grade >= Grade.OTHER and profile not in self._ask_at:
             self._ask_at[profile], self.has_changed = now, True
         if before.grade != answer.fit.grade:
-            for line in [line for line in self._lines if line[1] == profile]:
-                self._restrict(line)
-        for queue in self._queues[profile]:
-            if profile not in self._ask_at or all(each in fits for each in self._comparing((queue,))):
-                self._tell(profile, queue, {})
+            for kind in [kind for kind in self._queues if kind[1] == profile]:
+                self._restrict(kind)
+        for line in self._sent[profile]:
+            nodes = self._comparing((line,))
+            if profile not in self._ask_at or all(each in fits for each in nodes):
+                self._tell(profile, nodes)
 
-    def hand_back(self, node: NodeId, queue: str, code: str, reason: str) -> bool:
+    def hand_back(self, node: NodeId, line: Line, code: str, reason: str) -> bool:
         """A node could not load some code. Returns whether another one is left to try it."""
         code = self._shared(code)
         failed = self._unloadable.get(code, {})
-        if all(each == node or each in failed for each in self._dispatcher.serving(queue)):
+        if all(each == node or each in failed for each in self._dispatcher.able(*line)):
             return False
         if node in failed:
             return True
         self.has_changed |= not failed
         self._unloadable[code] = {**failed, node: None}
-        for line in [line for line in self._lines if line[2] == code]:
-            self._restrict(line)
+        for kind in [kind for kind in self._queues if kind[2] == code]:
+            self._restrict(kind)
         cause = reason.partition("\n")[0]
         self._note({cause: f"node {self._dispatcher.name(node)} cannot run this work, and has handed it back: {cause}"})
         return True
@@ -117,7 +126,7 @@ class Fits:
         """The questions that are due."""
         due = [profile for profile, at in self._ask_at.items() if now >= at]
         self._ask_at.update(dict.fromkeys(due, now + _AGAIN_S))
-        asked = [(node, profile) for profile in due for node in self._comparing(self._queues[profile])]
+        asked = [(node, profile) for profile in due for node in self._comparing(self._sent[profile])]
         return [Send(node, AskFit(0, self._run, profile)) for node, profile in asked]
 
     def deadline(self) -> float:
@@ -126,24 +135,24 @@ class Fits:
 
     def close(self) -> None:
         """No job waits any more."""
-        self._dispatcher.release(self._lines.values())
+        self._dispatcher.release(self._queues.values())
 
     def _shared(self, code: str) -> str:
         """After many, all further codes count as one, because each has a queue."""
         return code if code in self._unloadable or len(self._unloadable) < _MAX_CODES else "*"
 
-    def _comparing(self, queues: Iterable[str]) -> list[NodeId]:
-        serving = dict.fromkeys(node for queue in queues for node in self._dispatcher.serving(queue))
+    def _comparing(self, lines: Iterable[Line]) -> list[NodeId]:
+        serving = dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))
         return [node for node in serving if self._dispatcher.build(node) >= FITS_BUILD]
 
-    def _restrict(self, line: tuple[str, bytes, str]) -> None:
-        queue, profile, code = line
+    def _restrict(self, kind: tuple[str, bytes, str]) -> None:
+        queue, profile, code = kind
         grades = {node: fit.grade for node, fit in self._fits.get(profile, {}).items()}
         grades |= dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
-        self._lines[line] = self._dispatcher.restrict(queue, f"{self._run} {profile_key(profile)} {code}", grades)
+        self._queues[kind] = self._dispatcher.restrict(queue, f"{self._run} {profile_key(profile)} {code}", grades)
 
-    def _tell(self, profile: bytes, queue: str, failed: Container[NodeId]) -> None:
-        fits, nodes = self._fits[profile], [node for node in self._comparing((queue,)) if node not in failed]
+    def _tell(self, profile: bytes, nodes: Iterable[NodeId]) -> None:
+        fits = self._fits[profile]
         self._note(notes_of({self._dispatcher.name(node): fits.get(node, Fit()) for node in nodes}))
 
     def _note(self, notes: Mapping[str, str]) -> None:

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting
+from meshflow.core.dispatch.restriction import Grades, best_of, unrestricted
 from meshflow.core.dispatch.run_queue import Ranks
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
@@ -48,14 +49,6 @@ _FIRST_PAUSE_S, _REPEAT_S = 0.002, 1.0
 
 _MIN_TOLD, _MAX_TOLD = 16, 256
 """The number of nodes that are told of a kind in one round."""
-
-RESTRICTED = " (on nodes that fit) "
-"""In the name of a queue that only some nodes of another one serve, this follows the name of that one."""
-
-
-def unrestricted(queue: str) -> str:
-    """The queue as people and pools see it."""
-    return queue.partition(RESTRICTED)[0]
 
 
 class Order(NamedTuple):
@@ -93,6 +86,8 @@ class NeedsQueue:
     def __init__(self, me: NodeId, plain_order: Callable[[Sequence[str], RunId], Order | None]) -> None:
         self._turn = self._offset = int.from_bytes(me.encode(), "big")
         self._plain_order = plain_order
+        self.grades: dict[str, Grades] = {}
+        """By restricted queue."""
         self._members: Sequence[Member] = ()
         self._by_id: dict[NodeId, Member] | None = None
         self._fitting: dict[tuple[NodeId, ...], dict[NodeId, None]] = {}
@@ -177,10 +172,14 @@ class NeedsQueue:
         nodes = [total_of(member) for member in self._members if queue in member.queues]
         return nodes + [each for each in jobs if each.get(MEMORY, 0) < MAX_AMOUNT]
 
+    def able(self, queue: str, needs: str) -> list[Member]:
+        """The nodes that may get a job with these needs."""
+        amounts, plain = amounts_of(needs), unrestricted(queue)
+        found = [each for each in self._nodes.values() if plain in each.queues and not lacking(amounts, total_of(each))]
+        return best_of(found, self.grades[queue]) if queue in self.grades else found
+
     def _match(self, line: _Line) -> None:
-        needs = amounts_of(line.needs)
-        serving = [member for member in self._nodes.values() if line.queue in member.queues]
-        fitting = tuple([member.id for member in serving if not lacking(needs, total_of(member))])
+        fitting = tuple([member.id for member in self.able(line.queue, line.needs)])
         line.nodes = self._fitting.setdefault(fitting, dict.fromkeys(fitting))
         if fitting:
             self._kinds.setdefault(line.kind, OrderedDict())[line] = None

@@ -365,8 +365,9 @@ class DagOwner:
         if report.state is State.CANCELLED and self.fold.stop is not Stop.CANCEL:
             return self._lose(attempt.task, "an owner that did not count it had it ended")
         if report.is_unloadable and self.fold.stop is Stop.NONE:
-            code = self.fold.tasks.shapes[attempt.task].payload
-            if self.fits.hand_back(sender, self._queue_of(attempt.task), code, report.reason):
+            spec = self.fold.tasks.shapes[attempt.task]
+            line = self._queue_of(attempt.task), self.fold.needs.of(attempt.task, spec)
+            if self.fits.hand_back(sender, line, spec.payload, report.reason):
                 return self._returned(sender, Returned(attempt))
         self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.

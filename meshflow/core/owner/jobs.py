@@ -113,7 +113,7 @@ class JobFactory:
             "name": run.tasks.names[task],
             "queue": spec.queue,
             "profile": (profile := run.profile_of(spec)),
-            "refused_grade": self._fits.refused_grade(spec.queue, profile, spec.payload, self._to),
+            "refused_grade": self._fits.refused_grade((spec.queue, run.needs.of(task, spec)), profile, self._to),
             "workflow": self._workflow,
             "payload": spec.payload,
             "inputs": inputs,

@@ -14,6 +14,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.member import Member
 from meshflow.protocol.profile import profile_of
+from meshflow.protocol.resources import amounts_of, lacking, total_of
 from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Role
 from meshflow.session.connection.mesh import Mesh, NoMesh
 
@@ -45,25 +46,25 @@ def warn_of_misfits(run: RunId, dags: Iterable[DagDefinition], mesh: Mesh) -> No
         software = profile_of(dag.spec.profile).software
         if software is None or all(member.software == software.digest for member in members):
             continue
-        for profile, queues in dag.spec.profiles.items():
+        for profile, lines in dag.spec.profiles.items():
             own = profile_of(profile).software
-            case = hash((own, *queues, *(member.id for member in members)))
+            case = hash((own, *lines, *(member.id for member in members)))
             if own is not None and case not in _checked and any(each.role < Role.INDIRECT for each in own.packages):
                 _checked.add(case)
                 with suppress(NoMesh):
-                    _warn(run, profile, queues, members, mesh)
+                    _warn(run, profile, lines, members, mesh)
 
 
-def _warn(run: RunId, profile: bytes, queues: Iterable[str], members: list[Member], mesh: Mesh) -> None:
+def _warn(run: RunId, profile: bytes, lines: Iterable[tuple[str, str]], members: list[Member], mesh: Mesh) -> None:
     from meshflow.core.dispatch.fits import notes_of  # Most meshes have the submitter's packages.
 
     software = profile_of(profile).software
-    members = [member for member in members if any(queue in member.queues for queue in queues)]
+    members = [member for member in members if any(queue in member.queues for queue, _ in lines)]
     asked = {(each.host, each.software): each for each in members if software and each.software != software.digest}
     answers = mesh.ask_each([*asked.values()], partial(_question, run, profile), _ANSWER_S)
     fits = {kind: found.fit for kind, each in asked.items() if isinstance(found := answers.get(each.id), FitAnswer)}
-    for queue in queues:
-        serving = [member for member in members if queue in member.queues]
+    for queue, needs in lines:
+        serving = [each for each in members if queue in each.queues and not lacking(amounts_of(needs), total_of(each))]
         for subject, text in notes_of(
             {each.name: fits.get((each.host, each.software), Fit()) for each in serving}
         ).items():
