@@ -35,6 +35,10 @@ environment_option = click.option(
     help="Packages for the tasks: a requirements file, a conda .yml, a folder, `here` (yours) or `node` (any).",
 )
 
+remake_option = click.option(
+    "--remake", is_flag=True, help="Make kept results again that are of other versions of packages or programs."
+)
+
 
 def placement_options(function: F) -> F:
     """`[--here] [--pool NAME]`."""

@@ -24,14 +24,14 @@ def plan_options(function: F) -> F:
     return dry_run(adopt(function))
 
 
-def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool) -> None:
+def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool, remake: bool = False) -> None:
     """Print the plan of a workflow. The command fails if one of its tasks would."""
     from meshflow.cli.output import print_json
     from meshflow.client.exit_codes import ExitCode
     from meshflow.client.planner import plan
     from meshflow.views.plan import Prospect
 
-    found = plan(submission, adopts=adopts, is_dry=is_dry)
+    found = plan(submission, adopts=adopts, is_dry=is_dry, remake=remake)
     if output == "json":
         print_json(_document(found, is_dry=is_dry))
     else:
@@ -57,7 +57,7 @@ def _document(plan: "RunPlan", *, is_dry: bool) -> dict[str, Any]:
         }
         for step in plan.steps
     )
-    return listing("plan", steps, workflow=plan.workflow, dry_run=is_dry, **counts(plan))
+    return listing("plan", steps, workflow=plan.workflow, dry_run=is_dry, notes=list(plan.notes), **counts(plan))
 
 
 def _print(plan: "RunPlan", *, adopts: bool, is_dry: bool) -> None:
@@ -73,7 +73,9 @@ def _print(plan: "RunPlan", *, adopts: bool, is_dry: bool) -> None:
         table(["STEP", *map(_HEADERS.__getitem__, columns)], rows)
     if len(steps) > len(shown):
         click.echo(f"and {len(steps) - len(shown)} more steps; -o json has all")
-    if reasons := [one_line(line) for step in shown for line in _reasons(step)]:
+    if reasons := [one_line(line) for step in shown for line in _reasons(step)] + [
+        f"note: {each}" for each in plan.notes
+    ]:
         click.echo("\n" + "\n".join(reasons))
     words = {"adopted": "would be adopted" if is_dry else "adopted", "kept": "kept"}
     summary = ", ".join(f"{total[each]} {words.get(each, _HEADERS[each].lower())}" for each in columns)

@@ -208,6 +208,7 @@ class AsyncClient:
         here: bool = False,
         pool: str | None = None,
         environment: str | Path | None = None,
+        remake: bool = False,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload
@@ -326,11 +327,17 @@ class AsyncClient:
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> AsyncRunHandle:
         """Run incomplete and changed tasks of a run again, as a new run; as `RunHandle.retry`."""
         handle = await self.run(run) if isinstance(run, str) else self.wrap(run) if isinstance(run, RunHandle) else run
         return await handle.retry(
-            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+            arguments,
+            same_code=same_code,
+            rerun_at_most_once=rerun_at_most_once,
+            again=again,
+            keep_going=keep_going,
+            remake=remake,
         )
 
     @copies_arguments

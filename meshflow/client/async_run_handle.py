@@ -212,6 +212,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> "AsyncRetryPlan":
         """The plan of a `retry`; as `RunHandle.plan_retry`."""
         return await self._client.plan_retry(
@@ -221,6 +222,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
             rerun_at_most_once=rerun_at_most_once,
             again=again,
             keep_going=keep_going,
+            remake=remake,
         )
 
     async def _read(self, method: Callable[..., Iterable[T]], **keywords: object) -> AsyncGenerator[T, None]:

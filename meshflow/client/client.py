@@ -272,6 +272,7 @@ class Client(Session):
         here: bool = False,
         pool: str | None = None,
         environment: str | Path | None = None,
+        remake: bool = False,
     ) -> RunHandle: ...
 
     @overload
@@ -299,7 +300,8 @@ class Client(Session):
         With an `id`, the submission is safe to repeat: it returns the run that has this id already, if there is one.
         With `here`, its tasks start in the current folder, and not in those of their nodes. With a `pool`, they run
         only in the batch jobs of this pool. `environment` is that of the tasks without their own, as in `NeedOptions`;
-        its path starts in the current folder.
+        its path starts in the current folder. With `remake`, kept results are made again if they were made with other
+        versions of packages or programs.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -332,6 +334,7 @@ class Client(Session):
         here: bool = False,
         pool: str | None = None,
         environment: str | Path | None = None,
+        remake: bool = False,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -342,7 +345,7 @@ class Client(Session):
         submission = find_and_pack(
             self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm, environment=environment
         )
-        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool)
+        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake)
 
     def retry(
         self,
@@ -353,6 +356,7 @@ class Client(Session):
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> RunHandle:
         """Run the tasks of a run again that did not complete or have changed, as a new run; see `RunHandle.retry`.
 
@@ -361,7 +365,12 @@ class Client(Session):
         """
         handle = run if isinstance(run, RunHandle) else self.run(run)
         return handle.retry(
-            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+            arguments,
+            same_code=same_code,
+            rerun_at_most_once=rerun_at_most_once,
+            again=again,
+            keep_going=keep_going,
+            remake=remake,
         )
 
     def plan_retry(

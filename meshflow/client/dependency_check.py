@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, current_state, differences
 from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.versions import Versions
 from meshflow.fingerprints.digest import digest_of
 from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 _WAIT_S = 10.0
 """The maximum time, in seconds, until a node begins to look at files."""
+_VERSIONS_WAIT_S = 3.0
 
 _log = logging.getLogger(__name__)
 
@@ -63,27 +65,43 @@ class Inspector:
         local = [each for each in seen.keys() - remote if each.kind in ON_DISK and (self._code or each.name[0] == "/")]
         with self._import_context() if any(each.kind is Kind.MODULE for each in local) else nullcontext():
             found |= differences(local, partial(current_state, code=self._code or CodeVersion()))
-        return found | self._check_on_node(remote)
+        return found | _ask_node(self._client, differences_of_files, remote, _WAIT_S)
 
-    def _check_on_node(self, wanted: list[Dependency]) -> dict[Dependency, str]:
-        """Nodes have access to the volumes. If no node has time, this process looks."""
-        if not wanted:
-            return {}
-        future = self._client.calling.submit(differences_of_files, wanted)
-        try:
-            with suppress(TimeoutError):
-                return future.result(_WAIT_S)
-            if future.running():
-                return future.result()
-        except Exception as problem:  # The node may lack anything.
-            _log.debug("no node looks at the files: %r", problem)
-        self._client.cancel(future)
-        return differences_of_files(wanted)
+    def other_versions(self, used: Sequence[Dependency]) -> dict[Dependency, str]:
+        """As `Versions.differences`. A task may run with the packages of this process, so a node is asked only for
+        others, and for programs."""
+        versions = Versions()
+        doubtful = [each for each in used if each.detail or versions.of([each.name]) != [each]]
+        on_node = _ask_node(self._client, other_versions_here, doubtful, _VERSIONS_WAIT_S)
+        return on_node | versions.differences(each for each in on_node if not each.detail)
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[str]:
         """The digest of each pickled row, given the result of the instance that it follows; empty if it has none."""
         with self._import_context() if rows else nullcontext():
             return [_row_digest(*each) for each in rows]
+
+
+def _ask_node(
+    client: "Client", look: Callable[[list[Dependency]], dict[Dependency, str]], wanted: list[Dependency], wait_s: float
+) -> dict[Dependency, str]:
+    """Nodes have access to the volumes, and have the programs. If no node has time, this process looks."""
+    if not wanted:
+        return {}
+    future = client.calling.submit(look, wanted)
+    try:
+        with suppress(TimeoutError):
+            return future.result(wait_s)
+        if future.running():
+            return future.result()
+    except Exception as problem:  # The node may lack anything.
+        _log.debug("no node looks at the files: %r", problem)
+    client.cancel(future)
+    return look(wanted)
+
+
+def other_versions_here(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
+    """As `Versions.differences`."""
+    return Versions().differences(wanted)
 
 
 def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:

@@ -18,9 +18,11 @@ from typing import Any
 from meshflow.client.resolver import Reference, prepare
 from meshflow.config.config import Config
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.notes import VERSIONS
 from meshflow.core.run.retries import finished_entry
 from meshflow.dependencies.check import current_state
 from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError, RequestFailed, UsageError
 from meshflow.ids import RunId
 from meshflow.models.datastore import DataStoreDocument
@@ -39,6 +41,7 @@ from meshflow.protocol.dependencies import Dependency, get_dependency
 from meshflow.protocol.graph import FILES_SLOT, DagDefinition
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.messages import Finished
+from meshflow.protocol.profile import profile_of
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import CreateRun, GetField
 from meshflow.protocol.structs import replace
@@ -77,8 +80,8 @@ def adopt(workflow: Reference, arguments: Mapping[str, Any] | None = None, *, co
     return plan(prepare(given_config(config), workflow, arguments), adopts=True, is_dry=False)
 
 
-def plan(submission: Submission, *, adopts: bool = False, is_dry: bool = True) -> RunPlan:
-    """The plan of a packed workflow. With both flags, it says what would be adopted.
+def plan(submission: Submission, *, adopts: bool = False, is_dry: bool = True, remake: bool = False) -> RunPlan:
+    """The plan of a packed workflow. With both flags, it says what would be adopted. `remake`: as in `Client.submit`.
 
     Raises:
         UsageError: it is a flow of flows.
@@ -89,10 +92,13 @@ def plan(submission: Submission, *, adopts: bool = False, is_dry: bool = True) -
     record = RunRecord(run=_RUN, name=spec.name, workflow=spec.name, queue=spec.queue, created_at=0.0)
     store.perform([CreateRun(record, {}, {"data": submission.arguments})])
     tasks: list[PlannedTask] = []
+    other_versions: list[str] = []
     with submission.import_context(), redirect_stdout(sys.stderr), fetched_by(lambda key, _: submission.data.get(key)):
         for definition in submission.dags.values():
-            tasks += _DagPlanner(submission, definition, store, adopts=adopts, is_dry=is_dry).tasks()
-    return RunPlan(spec.name, tuple(tasks))
+            planner = _DagPlanner(submission, definition, store, adopts=adopts, is_dry=is_dry, remake=remake)
+            tasks += planner.tasks()
+            other_versions += planner.other_versions
+    return RunPlan(spec.name, tuple(tasks), (VERSIONS.sentence(other_versions),) if other_versions else ())
 
 
 class _NoRun:
@@ -107,10 +113,20 @@ class _NoRun:
 
 class _DagPlanner:
     def __init__(
-        self, submission: Submission, definition: DagDefinition, store: MemoryStore, *, adopts: bool, is_dry: bool
+        self,
+        submission: Submission,
+        definition: DagDefinition,
+        store: MemoryStore,
+        *,
+        adopts: bool,
+        is_dry: bool,
+        remake: bool,
     ) -> None:
         self._submission, self._definition, self._store = submission, definition, store
-        self._adopts, self._is_dry = adopts, is_dry
+        self._adopts, self._is_dry, self._remake = adopts, is_dry, remake
+        self._versions = Versions()
+        self.other_versions: list[str] = []
+        """What the kept results were made with, if other versions would run now."""
         self._document = DataStoreDocument(lambda request: store.perform([request])[0], _RUN)
         self._code = CodeVersion.from_snapshot(submission.snapshot, submission.origin)
         self._state_of = cache(partial(current_state, code=self._code))
@@ -246,6 +262,13 @@ class _DagPlanner:
         verdict = (
             Verdict("it does not have cache=True") if parts is None else receipt.check(self._state_of, self._read_key)
         )
+        profile = profile_of(self._definition.spec.profile_for(self._fold.tasks.shapes[number].payload))
+        versions = () if verdict.receipt is None or profile.environment else verdict.receipt.versions
+        others = [*self._versions.differences(versions).values()]
+        if others and self._remake:
+            verdict = Verdict(f"it was made with {' and '.join(others)}")
+        else:
+            self.other_versions += others
         if verdict.receipt is not None and verdict.result is None:
             self._findings[number] = Prospect.MAY_RUN, "only the cache of a mesh can have the value that it returns"
         elif verdict.receipt is not None:

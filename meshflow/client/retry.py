@@ -37,6 +37,7 @@ from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
 from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol import wire
+from meshflow.protocol.dependencies import OTHER_VERSIONS
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
@@ -44,7 +45,7 @@ from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Re
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.data import fetcher, for_nodes, save_data
 from meshflow.session.runs.handle import RunHandle
-from meshflow.session.runs.placement import placed_like
+from meshflow.session.runs.placement import placed_like, refuse_older_nodes
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
@@ -70,6 +71,7 @@ class PlannedRetry:
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> None:
         """Plan the retry of a run with the current workflow. `arguments` replace those of the old run. `same_code`: use
         the code of the old run. The tasks in `again` run in any case.
@@ -83,8 +85,6 @@ class PlannedRetry:
         """The reason why the code of the old run is used although the user did not ask for it; empty if it is not."""
         self.is_same_code = same_code
         """Whether the retry uses the code of the old run."""
-        self.other_versions: Sequence[str] = ()
-        """The differences in installed packages since the old run was submitted, as a text."""
         self._other_python = ""
         """The Python version of the old run, whose byte code cannot be compared. Empty: it is the current one."""
         self._submission: Submission | None = None
@@ -97,7 +97,7 @@ class PlannedRetry:
                 reloader = _Reloader(client, old, self._run)
                 revision = reloader.revision(arguments or {})
                 self._submission = reloader.submission
-                self.other_versions, self._other_python = reloader.other_versions, reloader.other_python
+                self._other_python = reloader.other_python
             except _CannotReload as problem:
                 self.note, self.is_same_code = str(problem), True
                 if arguments:
@@ -111,14 +111,20 @@ class PlannedRetry:
             inspector = Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context)
         elif not same_code:
             inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
+        forced = [again] if isinstance(again, str) else list(again)
+        if remake:
+            refuse_older_nodes(client.mesh, "--remake")
+            forced.append(OTHER_VERSIONS)
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
             rerun_at_most_once=rerun_at_most_once,
             revision=revision,
             inspector=inspector,
-            forced=[again] if isinstance(again, str) else list(again),
+            forced=forced,
         )
         self._plan: Plan = perform_steps(client.mesh, self._retry.plan())
+        self.other_versions: Sequence[str] = self._plan.other_versions
+        """The packages and programs with which kept results were made, if other versions would run now."""
         if old.has_parts and not rerun_at_most_once:
             _refuse_at_most_once(client, old, [each.task for each in self._plan.again])
 
@@ -170,14 +176,13 @@ class PlannedRetry:
         reasons = "; ".join(_format_reasons(self.again)) or "nothing"
         summary = f"runs again: {reasons}{started}. Tasks that keep their results: "
         code = f"The code is that of the old run: {self.note}.\n" if self.note else ""
-        versions = f", made with {', '.join(self.other_versions)}" if self.kept_count and self.other_versions else ""
         reusing = ", ".join(self._plan.reusing)
         elements = (
             f"\nInstances of {reusing} are kept in addition, if their elements and what they have used are the same."
             if reusing
             else ""
         )
-        return "\n".join((f"{code}{summary}{self.kept_count}{versions}{elements}", *self.doubts))
+        return "\n".join((f"{code}{summary}{self.kept_count}{elements}", *self.doubts))
 
 
 class _CannotReload(Exception):
@@ -195,7 +200,6 @@ class _Reloader:
         self._cwd = current_folder()
         self._old_spec: WorkflowSpec | None = None
         self.submission: Submission | None = None
-        self.other_versions: list[str] = []
         self.other_python = ""
 
     def revision(self, changes: Mapping[str, Any]) -> Revision:
@@ -215,12 +219,6 @@ class _Reloader:
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
-        packages = dict(now.installed)
-        self.other_versions = [
-            f"{name} {version} (now {packages[name]})"
-            for name, version in submitted.installed
-            if packages.get(name, version) != version
-        ]
         record, requests = creation_requests(submission, self._new, time.time())
         *preceding, create = requests
         assert isinstance(create, CreateRun), create

@@ -19,6 +19,7 @@ class ObservedFunction:
             observer.record_values((arguments, keywords))
             observer.record_code(self, (self._function,), is_loaded=True)
             result = self._function(*arguments, **keywords)
+            observer.record_versions((self._function, arguments, keywords))
         finally:
             record = observer.end()
         return RecordedResult(result, record) if record else result

@@ -27,7 +27,7 @@ _SCRIPTS = (
     *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
     *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
 )
-_SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
+SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
 _WRAPPERS = ("exec", "env", "nice", "time", "timeout", "nohup", "xargs", "then", "do", "else", "if", "!", "{")
 """After one of these words, the name of a program follows."""
 _NON_READING = ("cd", "mkdir", "rm", "rmdir", "echo", "printf", "pushd")
@@ -96,18 +96,19 @@ class CommandPaths(NamedTuple):
 
 def has_python(referenced: CommandPaths) -> bool:
     """Whether the command starts Python, which may import any module of the run."""
-    return any(map(_is_python, referenced.code))
+    return any(map(is_python, referenced.code))
 
 
 @lru_cache(maxsize=256)
-def _is_python(path: str) -> bool:
+def is_python(path: str) -> bool:
+    """Whether this is Python, or a script or program for it."""
     return bool(_PYTHON.fullmatch(os.path.basename(path)))
 
 
 @lru_cache(maxsize=256)
 def is_interpreter(path: str) -> bool:
     """Whether this program is a shell or Python, which differ between hosts without any effect."""
-    return os.path.basename(path) in _SHELLS or _is_python(path)
+    return os.path.basename(path) in SHELLS or is_python(path)
 
 
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> CommandPaths:
@@ -148,7 +149,7 @@ def _has_script_name(path: str) -> bool:
 
 def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> "_CommandParser":
     reader = _CommandParser(folder, environment)
-    is_shell = os.path.basename(arguments[0]) in _SHELLS
+    is_shell = os.path.basename(arguments[0]) in SHELLS
     reader.add_program(arguments[0])
     for argument in arguments[1:]:
         if is_shell and argument.startswith("/dev/fd/"):  # A command that is too long for an argument.
@@ -168,7 +169,7 @@ def _sourced_files(text: str) -> list[str]:
     return [name for rest in _SOURCED.findall(text) for name in _BELOW_SCRIPT.findall(rest) or _WORD.findall(rest)[:1]]
 
 
-def _imported_names(text: str) -> list[str]:
+def imported_names(text: str) -> list[str]:
     """The top modules and packages that a text may import."""
     words = (word for line in _IMPORT_LINE.findall(text) for word in line.replace(",", " ").split())
     return [name for word in words if (name := word.partition(".")[0])]
@@ -196,7 +197,7 @@ def _read_list(path: str) -> str:
     return os.fsdecode(data) if b"/" in data and b"\0" not in data else ""
 
 
-def _read_text(path: str) -> str:
+def read_text(path: str) -> str:
     """The content of a small text file; empty for all others."""
     with suppress(OSError):
         found = states.status(path)
@@ -223,7 +224,7 @@ class _CommandParser:
     def names_only_programs(self) -> bool:
         """Whether all that counts are installed programs, which are no scripts."""
         paths, code, *others, _ = self.referenced
-        is_plain = len(self._folders) == 1 and not any(map(_read_text, code))
+        is_plain = len(self._folders) == 1 and not any(map(read_text, code))
         is_installed = not any(dependency_name(path) or "/meshflow-" in path for path in code)
         return (
             is_plain and is_installed and not any(dependency_name(path) for each in (paths, *others) for path in each)
@@ -254,7 +255,7 @@ class _CommandParser:
 
     def add_path(self, word: str) -> None:
         for path in self._resolve(word):
-            is_script = _has_script_name(path) or (os.access(path, os.X_OK) and _read_text(path).startswith("#!"))
+            is_script = _has_script_name(path) or (os.access(path, os.X_OK) and read_text(path).startswith("#!"))
             if is_script and states.kind_of(states.status_of(path)) == FILE:
                 self._add_code(path)
             else:
@@ -292,7 +293,7 @@ class _CommandParser:
     def add_modules(self, command: str) -> None:
         """Add the modules that Python finds through `PYTHONPATH` or `-m`. A package counts as a whole."""
         scripts = [path for path in self.referenced.code if dependency_name(path) or "/meshflow-step-" in path]
-        text = "\n".join([command, *map(_read_text, scripts)])
+        text = "\n".join([command, *map(read_text, scripts)])
         lists = [self._environment.get("PYTHONPATH", ""), *(each.strip("\"'") for each in _PYTHON_PATH.findall(text))]
         started = _RUN_MODULE.findall(text)
         roots = [path for each in lists for word in each.split(":") for path in self._resolve(word)]
@@ -301,7 +302,7 @@ class _CommandParser:
             return
         if any(name[0] == "$" for name in started):
             started += [value.partition(".")[0] for value in _VALUE.findall(command)]
-        names, seen = [*started, *_imported_names(text)], {"meshflow"}
+        names, seen = [*started, *imported_names(text)], {"meshflow"}
         for name in names:
             for root in roots if name not in seen else ():
                 is_package = "/" not in name and states.kind_of(states.status_of(f"{root}/{name}")) == FOLDER
@@ -309,7 +310,7 @@ class _CommandParser:
                 for path in (f"{root}/{name}.py", *(entry.path for entry in below)):
                     if path.endswith(".py") and self._is_file(path):
                         self._add_code(path)
-                        names += _imported_names(_read_text(path))
+                        names += imported_names(read_text(path))
             seen.add(name)
 
     def add_related(self) -> None:
@@ -328,7 +329,7 @@ class _CommandParser:
                     break
                 if not name.endswith(_SCRIPTS):
                     self.referenced.paths[f"{folder}/{name}"] = None
-            if path.endswith(_LISTS) and 0 < len(words := _WORD.findall(_read_text(path))) <= _MAX_LISTED:
+            if path.endswith(_LISTS) and 0 < len(words := _WORD.findall(read_text(path))) <= _MAX_LISTED:
                 self._folders[folder] = None
                 self._add_listed(words)
 
@@ -367,7 +368,7 @@ class _CommandParser:
         if path in self.referenced.code:
             return
         self.referenced.code[path] = None
-        if len(self.referenced.code) <= _MAX_SCRIPTS and (text := _read_text(path)):
+        if len(self.referenced.code) <= _MAX_SCRIPTS and (text := read_text(path)):
             if "python" in text.partition("\n")[0]:
                 self.add_program(sys.executable)
             self._folders |= dict.fromkeys(map(os.path.dirname, (path, os.path.realpath(path))))

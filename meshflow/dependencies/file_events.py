@@ -219,6 +219,7 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
     absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
     referenced = commands.parse_command(words, absolute, environment)
     recording.add_command(referenced, absolute)
+    recording.programs[tuple(referenced.code), environment.get("PATH", os.defpath)] = None
     if not os.path.isabs(folder) and (current := _current_folder()):
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():

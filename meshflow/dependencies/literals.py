@@ -1,32 +1,50 @@
-"""Finds the texts among the arguments and constants of a task that may be paths. Compiled code may open them unseen."""
+"""Finds the texts among the arguments and constants of a task that may be paths. Compiled code may open them unseen.
+Also finds the packages among them."""
 
 import re
 import sys
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from pathlib import PurePath
-from types import CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from meshflow.interpreter.loaded_modules import file_of, is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
 _MAX_OBJECTS = 20_000
 _PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
 _NUMBERS = (int, float, complex, bool)
+_PLAIN = (*_NUMBERS, str)
 
 
 def paths_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     """The possible paths in these values. `has_code`: also in the user's functions among them, and in their globals."""
-    found: dict[str, None] = {}
+    texts = (each for each in _reachable(values, has_code) if issubclass(type(each), str | PurePath))
+    return [
+        *dict.fromkeys(str(each) for each in texts if isinstance(each, PurePath) or _PATH_LIKE.fullmatch(str(each)))
+    ]
+
+
+def packages_in(values: Iterable[object]) -> list[str]:
+    """The installed packages to which these values, and the user's functions among them, refer."""
+    names = set[object]()
+    for each in _reachable(values, True):
+        owner = each if issubclass(type(each), type | FunctionType | BuiltinFunctionType) else type(each)
+        names.add(
+            variable(each, "__name__") if issubclass(type(each), ModuleType) else getattr(owner, "__module__", "")
+        )
+    tops = {name.partition(".")[0] for name in names if isinstance(name, str)} - sys.stdlib_module_names - {"meshflow"}
+    return sorted(top for top in tops if is_installed(file_of(sys.modules.get(top)) or ""))
+
+
+def _reachable(values: Iterable[object], has_code: bool) -> list[Any]:
     seen: dict[int, object] = {}
     worklist = list(values)
     for value in worklist:
-        if issubclass(type(value), PurePath) or (issubclass(type(value), str) and _PATH_LIKE.fullmatch(str(value))):
-            found[str(value)] = None
-        elif type(value) not in _NUMBERS and id(value) not in seen and len(worklist) < _MAX_OBJECTS:
+        if type(value) not in _PLAIN and id(value) not in seen and len(worklist) < _MAX_OBJECTS:
             seen[id(value)] = value
             worklist += _children(value, has_code)
-    return list(found)
+    return worklist
 
 
 def _children(value: Any, has_code: bool) -> Iterable[object]:

@@ -31,21 +31,24 @@ from typing import Any
 from meshflow.dependencies import file_events, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.environment import is_of_host, variable_dependency
-from meshflow.dependencies.literals import paths_in
+from meshflow.dependencies.literals import packages_in, paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, stream_dependency
 from meshflow.dependencies.recording import Recording
+from meshflow.dependencies.versions import Versions
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.process_environment import environment
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.protocol.structs import Struct
-from meshflow.sources import distributions, importer
+from meshflow.protocol.structs import Struct, field
+from meshflow.sources import importer
 from meshflow.system import linux
 
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
+_UNPICKLERS = ("meshflow.pickling.pickler", "cloudpickle")
 _LOOKUPS = frozenset(("get", "getenv", "__contains__"))
 _IGNORED_PACKAGES = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys", "functools", "copyreg"))
 
@@ -66,6 +69,8 @@ class _TaskCode(Struct, frozen=False):
     """The modules from which it comes."""
     paths: list[str] | None = None
     """Those among its constants; None before they are needed."""
+    packages: dict[str, str | None] = field(default_factory=dict)
+    """The installed ones that it has imported, each with the last run for which this was recorded."""
 
 
 _NO_CODE = _TaskCode({}, [])
@@ -94,9 +99,12 @@ class Observer:
         """The code and the inputs of the running task."""
         self._is_staged = False
         self._run = ""
+        self.versions = Versions()
+        """Those of the current run."""
         self._packages: dict[str, None] = {}
-        """The installed packages that tasks of this run have imported here."""
-        self._new_packages: list[Dependency] = []
+        """The installed packages that the running task has imported."""
+        self._path = b""
+        """The PATH with which it has begun."""
         self._variables: dict[bytes, bytes] = {}
         """The environment of the node."""
         self._pid = 0
@@ -169,7 +177,7 @@ class Observer:
     def enter_run(self, run: str) -> None:
         """The next tasks belong to this run. A warm process serves several."""
         if run != self._run:
-            self._run, self._packages = run, {}
+            self._run, self.versions = run, Versions()
             if self._modules is not None and self._modules.has_dependencies:
                 self._modules.clear_outdated_caches(CodeVersion.active())
 
@@ -221,7 +229,27 @@ class Observer:
 
     def record_values(self, values: Sequence[object], *, is_staged: bool = False) -> None:
         """The task gets these values. `is_staged`: its relative paths lead into a new folder."""
-        self._values, self._is_staged = values, is_staged
+        self._values, self._is_staged, self._path = values, is_staged, environment().get(b"PATH", b"")
+
+    def record_versions(self, kept: Sequence[object] = ()) -> None:
+        """The task has run. Add the versions of its programs, and of those packages that no earlier task with this code
+        has recorded. If its result will be `kept`, these are its parts, and all packages count."""
+        if self._recording is not None and (kept or self._packages or self._code.packages or self._recording.programs):
+            self._handle(self._record_versions, (kept,))
+
+    def _record_versions(self, recording: Recording, _: object, kept: Sequence[object]) -> None:
+        known = self._code_packages()
+        names = [name for name, run in known.items() if kept or run != self._run]
+        known |= dict.fromkeys(names, self._run)
+        recording.events += self.versions.of([*names, *packages_in(kept)] if kept else names)
+        for code, path in recording.programs:
+            recording.events += self.versions.of_command(code, path, os.fsdecode(self._path) or os.defpath)
+
+    def _code_packages(self) -> dict[str, str | None]:
+        known = {} if self._code is _NO_CODE else self._code.packages
+        known |= self._packages | known
+        self._packages = {}
+        return known
 
     def clear_code(self) -> None:
         """Forget the code of all tasks."""
@@ -235,9 +263,8 @@ class Observer:
                 self._handle(self._record_path_constants, ())
             if random_streams.used_identity():
                 recording.events.append(stream_dependency())
-            if self._new_packages:
-                recording.events += self._new_packages
-                self._new_packages = []
+            if self._packages:
+                self._code_packages()
         references, self._recording, self._code = self._code.references, None, _NO_CODE
         self._functions = self._values = ()
         self._is_staged = False
@@ -455,7 +482,9 @@ class Observer:
             and (top in sys.stdlib_module_names or file_of(sys.modules[top]))
         ):
             if top not in sys.stdlib_module_names and top not in self._packages:
-                self._record_package(top, frames.importing_frame(frame))
+                caller = frames.importing_frame(frame)
+                if not frames.is_library(caller) or frames.module_of(caller).startswith(_UNPICKLERS):
+                    self._packages[top] = None
             return
         caller = frames.importing_frame(frame)
         is_reference = frames.module_of(caller).startswith(_PICKLERS)
@@ -471,12 +500,6 @@ class Observer:
             self._record_module_paths(name)
         if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
             tracker.watch_new()
-
-    def _record_package(self, name: str, caller: FrameType | None) -> None:
-        if not frames.is_library(caller) or frames.module_of(caller).startswith("cloudpickle"):
-            self._packages[name] = None
-            if version := distributions.version_of(name):
-                self._new_packages.append(Dependency(Kind.PACKAGE, name, version))
 
     def _on_find_spec(self, _: Recording, frame: FrameType | None, name: str) -> None:
         if not frames.is_library(frame):

@@ -30,6 +30,12 @@ current folder, if the attempt has only asked for its name."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
 
+PROGRAM = "program in "
+"""The `detail` of a program is this, and the folders in which it was looked for."""
+
+OTHER_VERSIONS = "/other versions"
+"""Among the names of forced tasks: all tasks whose kept results were made with other versions than would run now."""
+
 DIGITS = 24
 
 _PLAIN_BYTES = 1024
@@ -80,7 +86,9 @@ class Kind(StrEnum):
     RUN = "run"
     """A run that the attempt has started as a part of its own. It has no state."""
     PACKAGE = "package"
-    """An installed package: its version. Each process notes it once for a run, and no result depends on it."""
+    """A package or a program: its version, on which no result depends (`dependencies/versions.py`). For the package of
+    another Python, `detail` is its path. Unless tasks have `cache`, a process notes their packages once for each
+    bundle."""
     UNKNOWN = "unknown"
     """Something that cannot be checked. The name is the reason."""
 

@@ -235,6 +235,10 @@ class DagSpec(Struct, tag=82):
             found.setdefault(others.get(task.payload, self.profile), {})[task.queue, task.needs] = None
         return found
 
+    def profile_for(self, payload: str) -> bytes:
+        """That of the tasks of this bundle."""
+        return next((profile for profile, codes in self.other_profiles if payload in codes), self.profile)
+
     @property
     def has_needs(self) -> bool:
         """Whether one of its tasks needs more than a slot, or may."""

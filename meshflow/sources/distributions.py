@@ -9,17 +9,16 @@ Source: PEP 610, PEP 660.
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, all_suffixes
 from typing import NamedTuple
-
-from meshflow.interpreter.loaded_modules import variable
 
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
 _MODULE = re.compile(r"=[ \t]*([\w.]+)")
+_VERSION = re.compile(r"""^__version__[^=\n]*= *["']([^"'\n]+)""", re.MULTILINE)
 _COMMANDS = ("console_scripts", "gui_scripts")
 
 
@@ -47,21 +46,26 @@ class Distribution(NamedTuple):
         return [module for group, lines in groups if group not in _COMMANDS for module in _MODULE.findall(lines)]
 
 
-def installed() -> Iterator[Distribution]:
-    """The distributions on `sys.path`."""
-    for entry in sys.path:
+def installed(folders: Sequence[str] | None = None) -> Iterator[Distribution]:
+    """The distributions in these folders; None: on `sys.path`."""
+    for entry in sys.path if folders is None else folders:
         with suppress(OSError):
             yield from _in_folder(os.path.abspath(entry), os.stat(entry or ".").st_mtime_ns)
 
 
-def version_of(package: str) -> str:
-    """The version of an imported package, as it reports it or as its installer has noted it; empty: it is unknown."""
-    if isinstance(version := variable(sys.modules.get(package), "__version__"), str):
-        return "".join(version)  # As a plain text: that of torch is of a subclass.
+def version_of(package: str, folders: Sequence[str]) -> str:
+    """The version of the package that would be imported from these folders, as its installer has noted it, or else as
+    its text says; empty: it is unknown."""
     entries = (f"\n{package}/", f"\n{package}.")
-    for each in sorted(installed(), key=lambda each: each.name != package.lower()):
-        if any(map(f"\n{_read_text(os.path.join(each.folder, 'RECORD'))}".__contains__, entries)):
-            return os.path.splitext(os.path.basename(each.folder))[0].partition("-")[2]
+    for folder in folders if package.isidentifier() else ():
+        if not any(os.access(f"{folder}/{package}{end}", os.F_OK) for end in ("/__init__.py", *all_suffixes())):
+            continue
+        for each in sorted(installed([folder]), key=lambda each: each.name != package.lower()):
+            listed = f"\n{_read_text(os.path.join(each.folder, 'RECORD'))}"
+            if each.name == package.lower() or any(map(listed.__contains__, entries)):
+                return os.path.splitext(os.path.basename(each.folder))[0].partition("-")[2].partition("-py")[0]
+        found = _VERSION.search(_read_text(f"{folder}/{package}/__init__.py") + _read_text(f"{folder}/{package}.py"))
+        return found[1] if found else ""
     return ""
 
 

@@ -42,8 +42,8 @@ _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
 _NO_RECEIPT = "it has no receipt"
 
-_UNNEEDED = (Kind.PACKAGE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
-"""No result depends on the first, and a receipt has the others as its files."""
+_UNNEEDED = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
+"""A receipt has these as its files."""
 
 
 class Result(NamedTuple):
@@ -176,7 +176,7 @@ class StepReceipt:
     def dependencies(self, receipt: Receipt) -> list[Dependency]:
         """What the attempt with this receipt has used and made, besides its inputs."""
         saved = (self.storage.dependency(Kind.SAVED, key, file.state.sha256) for key, file in receipt.outputs.items())
-        return [*self._moved(receipt), *saved]
+        return [*self._moved(receipt), *saved, *receipt.versions]
 
     def save(self, result: Result, recorded: Iterable[Dependency], origin: str) -> bool:
         """Write the receipt of an attempt with this record. Returns whether it has the whole result.
@@ -186,7 +186,7 @@ class StepReceipt:
         """
         refs = {ref.key: ref for each in result.outputs.values() for ref in each}
         outputs = {key: File(self.storage.last_state(key, ref.size, ref.sha256), ref.mode) for key, ref in refs.items()}
-        others, is_whole = [], True
+        others, versions, is_whole = [], [], True
         for each in recorded:
             if each.kind is Kind.SAVED and each.detail != self.storage.dependency(each.kind, "", "").detail:
                 is_whole = False
@@ -195,6 +195,8 @@ class StepReceipt:
             elif each.kind in KINDS:
                 is_in_key = each.kind is Kind.GET and value_label(each.name) in self._values
                 others += [] if is_in_key or (each.kind is Kind.CWD and self._stays_in_folder) else [each]
+            elif each.kind is Kind.PACKAGE:
+                versions.append(each)
             elif each.kind not in _UNNEEDED:
                 is_whole = False
         plain = None
@@ -202,7 +204,8 @@ class StepReceipt:
             plain = to_plain((dict(result.values), result.limit), self._volume) if is_whole else None
         declared = {name: [ref.key for ref in each] for name, each in result.outputs.items()}
         log = {self._log: File(state)} if self._log and (state := self.storage.state(self._log)) else {}
-        self._write(Receipt(*self._now[:2], outputs, declared, tuple(others), self._now.places, plain, origin, log))
+        made = outputs, declared, tuple(others), self._now.places, plain, origin, log, tuple(versions)
+        self._write(Receipt(self._now.parts, self._now.inputs, *made))
         return plain is not None
 
     def existing_outputs(self) -> tuple[Outputs, list[str], str]:

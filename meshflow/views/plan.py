@@ -61,6 +61,8 @@ class RunPlan:
     workflow: str
     tasks: tuple[PlannedTask, ...]
     """In the order of the workflow. `find_files` and skipped tasks are not among them."""
+    notes: tuple[str, ...] = ()
+    """What the run would say about its kept results."""
 
     @property
     def steps(self) -> list[PlannedStep]:

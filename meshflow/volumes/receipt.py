@@ -55,6 +55,8 @@ class Receipt(NamedTuple):
     """Where it comes from, for people."""
     log: Mapping[str, File] = {}
     """Its log, if it has one. The step does not run again for it."""
+    versions: tuple[Dependency, ...] = ()
+    """Its packages and programs. Nor does it run again for these."""
 
     @property
     def key(self) -> str:
@@ -116,9 +118,9 @@ def decode(data: bytes) -> Receipt | None:
             and all(key.startswith(name) for name, keys in declared.items() for key in keys)
         )
         rest = dependencies, tuple(map(_text, found["places"])), found["result"], _text(found["origin"])
-        receipt = Receipt(
-            dict(found["parts"]), _files(found["inputs"]), outputs, declared, *rest, _files(found.get("log", {}))
-        )
+        versions = tuple([Dependency(Kind.PACKAGE, *map(_text, each)) for _, *each in found.get("versions", ())])
+        log = _files(found.get("log", {}))
+        receipt = Receipt(dict(found["parts"]), _files(found["inputs"]), outputs, declared, *rest, log, versions)
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError, UsageError):
         return None
     return receipt if is_sound and receipt.origin.isprintable() else None

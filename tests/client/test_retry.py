@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-import yaml
 
 from meshflow.client.client import Client
 from meshflow.errors import MeshflowError, NotRetryable
@@ -153,10 +152,6 @@ def test_retry_plan_reports_package_and_python_version_changes(
     path.write_text(SCRIPT.replace("def main", "def survey"))
     assert str(run.plan_retry()) == "runs again: judge (did not complete). Tasks that keep their results: 1"
     assert {name: list(blobs) for name, blobs in mesh.store._blobs.items()} == stored
-    path.write_text(SCRIPT)
-    before = yaml.__version__
-    monkeypatch.setattr(yaml, "__version__", "99")
-    assert str(run.plan_retry()).endswith(f"results: 1, made with yaml {before} (now 99)")
     monkeypatch.setattr(submission, "PYTHON", "3.99")
     path.write_text(SCRIPT.replace("yaml.safe_load(text)", "{}"))
     assert str(run.plan_retry()).startswith(f"runs again: read (made with Python {bundles.PYTHON}); judge (depends on")

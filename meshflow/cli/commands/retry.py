@@ -2,7 +2,7 @@
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, parse_pairs
+from meshflow.cli.arguments import keep_going_option, parse_pairs, remake_option
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
@@ -16,6 +16,7 @@ from meshflow.cli.output import print_json
 @click.option("--same-code", is_flag=True, help="Use the code of the old run, and ignore all changes.")
 @click.option("--again", multiple=True, metavar="TASK", help="Run this task again in any case; may be repeated.")
 @keep_going_option
+@remake_option
 @waiting_options
 @click.option("--rerun-at-most-once", is_flag=True, help="Also repeat at_most_once tasks that may have run.")
 @output_option
@@ -27,6 +28,7 @@ def retry(
     same_code: bool,
     again: tuple[str, ...],
     keep_going: bool,
+    remake: bool,
     follow: bool,
     wait: bool,
     timeout: float | None,
@@ -46,6 +48,7 @@ def retry(
             rerun_at_most_once=rerun_at_most_once,
             again=again,
             keep_going=keep_going,
+            remake=remake,
         )
         if dry_run and output == "json":
             print_json(planned.document())

@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import environment_option, keep_going_option, resource_options, workflow_arguments
+from meshflow.cli.arguments import (
+    environment_option,
+    keep_going_option,
+    remake_option,
+    resource_options,
+    workflow_arguments,
+)
 from meshflow.cli.base import command, load_config
 from meshflow.cli.plan import plan_options, show_plan
 from meshflow.cli.results import file_option
@@ -26,6 +32,7 @@ if TYPE_CHECKING:
 @workflow_arguments
 @keep_going_option
 @environment_option
+@remake_option
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @resource_options
@@ -43,6 +50,7 @@ def run(
     queue: str,
     keep_going: bool,
     environment: str | None,
+    remake: bool,
     dry_run: bool,
     adopt: bool,
     slots: int | None,
@@ -67,7 +75,7 @@ def run(
     load = partial(load_submission, queue=queue, environment=environment, may_connect=False)
     if dry_run or adopt:
         submission = load(load_config(), workflow, [*pairs, *more])
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run)
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake)
         return
     resources["lowers_cpus"] = True
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
@@ -82,7 +90,7 @@ def run(
         if profile:  # At its end, Python would search the objects of the packages for garbage several times.
             gc.collect()
             rarely_collected.settle()
-        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going)
+        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going, remake)
     ctx.exit(code)
 
 
@@ -108,6 +116,7 @@ def _follow(
     path: Path | None,
     timeout_s: float | None,
     keep_going: bool,
+    remake: bool,
 ) -> "ExitCode":
     """Run a workflow and show it until it ends.
 
@@ -132,7 +141,7 @@ def _follow(
             from meshflow.cli.lone_node import LoneNode
 
             check = LoneNode(client.mesh, submission).check
-        run = client.submit_packed(submission, keep_going=keep_going)
+        run = client.submit_packed(submission, keep_going=keep_going, remake=remake)
         try:
             return exit_code_for_state(
                 follow_run(

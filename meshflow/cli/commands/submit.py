@@ -5,7 +5,13 @@ from datetime import UTC, datetime
 
 import click
 
-from meshflow.cli.arguments import environment_option, keep_going_option, placement_options, workflow_arguments
+from meshflow.cli.arguments import (
+    environment_option,
+    keep_going_option,
+    placement_options,
+    remake_option,
+    workflow_arguments,
+)
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import plan_options, show_plan
@@ -17,6 +23,7 @@ from meshflow.cli.submission import load_submission
 @waiting_options
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @keep_going_option
+@remake_option
 @placement_options
 @environment_option
 @plan_options
@@ -36,6 +43,7 @@ def submit(
     timeout: float | None,
     keep_data: bool,
     keep_going: bool,
+    remake: bool,
     here: bool,
     pool: str | None,
     environment: str | None,
@@ -70,11 +78,11 @@ def submit(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
     if dry_run or adopt:
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run)
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake)
         return
     with open_client(config) as client:
         began_at = time.time()
-        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool)
+        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake)
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
         summary = f"submitted {run.name}{starts}"
         if id is not None and run.record.created_at < began_at:

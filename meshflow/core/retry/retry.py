@@ -34,12 +34,13 @@ from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tre
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.notes import VERSIONS, without_notes
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import Record
+from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind, Record
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
@@ -118,6 +119,8 @@ class Plan(Struct):
     """Mapped tasks that run again, but whose instances keep their results if their elements are the same."""
     doubts: tuple[str, ...] = ()
     """Sentences about results that may differ from those of a new run, each with a remedy."""
+    other_versions: tuple[str, ...] = ()
+    """What kept results were made with, if other versions would run now."""
 
 
 class Inspector(Protocol):
@@ -125,6 +128,9 @@ class Inspector(Protocol):
 
     def differences(self, records: Sequence[Record]) -> Differences:
         """The dependencies among these that have changed."""
+
+    def other_versions(self, used: Sequence[Dependency]) -> Differences:
+        """Those of these packages and programs of which other versions would run now, each with both for people."""
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> Sequence[str]:
         """The digest of each pickled row, given the result of the instance that it follows; empty if it has none."""
@@ -206,9 +212,11 @@ class Retry:
         """
         started, ends, refused = yield from self._read_run()
         self._spec = yield from self._read_definitions(started, ends)
-        if problem := self._selection.compare(self._forced, is_revised=self._revision is not None):
+        if problem := self._selection.compare(
+            [each for each in self._forced if each != OTHER_VERSIONS], is_revised=self._revision is not None
+        ):
             raise self._refusal(problem)
-        differences = None
+        differences, others = None, self._other_versions()
         while True:
             self._selection.propagate()
             for dag in self._dags.values():
@@ -220,6 +228,12 @@ class Retry:
                     each.record for each in self._ledger.attempts if each.is_result and (each.started or is_kept(each))
                 ]
                 differences = {} if self._inspector is None else self._inspector.differences(results)
+            made_with = self._selection.made_with(others)
+            if made_with and OTHER_VERSIONS in self._forced:
+                for dag, task, text in made_with:
+                    self._selection.mark_rerun(dag, task, f"made with {text}")
+                others = {}
+                continue
             outdated = self._ledger.outdated(self._selection.is_kept, differences, self._changed_arguments)
             if not outdated and (not self._has_completed or any(self._reruns())):
                 _, outdated = yield from self._data()
@@ -236,11 +250,21 @@ class Retry:
         sub_dags = dict.fromkeys(started.dag for started in gone if started.key != f"autostart/{started.dag}")
         kept_count = sum(dag.past.kept_count for dag in self._dags.values())
         reusing = {dag.old_spec.tasks[task].name: None for dag in self._dags.values() for task in dag.reusing}
-        plan = Plan(tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), self._warnings())
+        versions = tuple({text: None for _, _, text in made_with})
+        notes = [VERSIONS.sentence(versions)] if versions else []
+        plan = Plan(
+            tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), (*self._warnings(), *notes), versions
+        )
         if self._has_completed and not plan.again and not self._has_other_result:
-            raise self._refusal("it has completed, so there is nothing to retry; to run it again, submit it again")
+            advice = notes[0] if notes else "to run it again, submit it again"
+            raise self._refusal(f"it has completed, so there is nothing to retry; {advice}")
         self._check_at_most_once()
         return plan
+
+    def _other_versions(self) -> Differences:
+        recorded = (one for each in self._ledger.attempts for one in each.record.dependencies)
+        used = [*dict.fromkeys(one for one in recorded if one.kind is Kind.PACKAGE)]
+        return self._inspector.other_versions(used) if used and self._inspector is not None else {}
 
     def steps(self) -> Steps[RunRecord]:
         """The requests that create the new run, and finally its record. They do not repeat the requests of `plan`.
@@ -591,7 +615,9 @@ class Retry:
                 number = dag.number_now(entry.task)
                 if entry.state is State.SKIPPED or number is None or fold.states[number].is_final:
                     continue
-                end = replace(entry, task=number, value=replace(entry.value, holder=NO_NODE))
+                end = replace(
+                    entry, task=number, value=replace(entry.value, holder=NO_NODE), reason=without_notes(entry.reason)
+                )
                 # Tasks that are skipped as a consequence may have another state in the old run, which was stopping.
                 for each in (end, *fold.apply(_without_values(end)).ended):
                     yield from self._ask(*log.add(each, (each.value, *(each.rows or ()))))
@@ -638,7 +664,10 @@ class Retry:
             started = replace(each, key=self._new_key(each.key))
             yield from self._ask(*log.add(started, () if started.data is None else (started.data,)))
             if dag.ended is not None:
-                yield from self._ask(*log.add(replace(dag.ended, total=dag.reused_count, done=dag.reused_count)))
+                counts = dag.reused_count, dag.reused_count
+                yield from self._ask(
+                    *log.add(DagEnded(each.name, dag.ended.state, without_notes(dag.ended.reason), *counts))
+                )
         yield from self._ask(*log.rest())
 
     def _new_key(self, key: str) -> str:

@@ -4,7 +4,7 @@ Invariant: the selection only shrinks. A task that depends on one that runs agai
 a task has started are kept only while it would start them in the same way.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from meshflow.core.retry.changes import (
     DAG_CHANGED,
@@ -25,9 +25,10 @@ from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import RunId, dag_run_name, workflow_of
-from meshflow.protocol.dependencies import Kind
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.keys import run_of, task_of
+from meshflow.protocol.profile import profile_of
 from meshflow.protocol.records import DagEnded, DagStarted
 from meshflow.protocol.structs import Struct, field
 
@@ -115,15 +116,15 @@ class Selection:
                     unknown.pop(name, None)
             for task in (task for added in dag.history.instances.values() for task in added) if forced else ():
                 if dag.history.name(task) in forced:
-                    self._mark_rerun(dag, task, FORCED)
+                    self.mark_rerun(dag, task, FORCED)
                     unknown.pop(dag.history.name(task), None)
             for task in dag.history.incomplete():
-                self._mark_rerun(dag, task, INCOMPLETE)
+                self.mark_rerun(dag, task, INCOMPLETE)
             for each in dag.history.attempts():
                 mapped, _ = dag.history.place(each.task)
                 is_renamed = dag.old_spec.tasks[mapped].name != dag.history.name(mapped)
                 if is_renamed and any(one.kind is Kind.STREAM for one in each.record.dependencies):
-                    self._mark_rerun(dag, each.task, "its random numbers follow from its name")
+                    self.mark_rerun(dag, each.task, "its random numbers follow from its name")
         if unknown:
             names = list({name: None for numbers in self._numbers.values() for name in numbers})
             known = ", ".join(names[:_MAX_NAMED]) + ", ..." * (len(names) > _MAX_NAMED)
@@ -154,13 +155,33 @@ class Selection:
         for table, task in ((dag.stale, attempt.task), (dag.rerun, number)):
             if task is not None and table.get(task) == DAG_CHANGED:
                 del table[task]
-        self._mark_rerun(dag, attempt.task, why)
+        self.mark_rerun(dag, attempt.task, why)
+
+    def made_with(self, others: Mapping[Dependency, str]) -> list[tuple[OldDag, int, str]]:
+        """The kept tasks that have used these packages or programs, each with one of their texts. A task that has
+        recorded none has used the packages that others of its bundle have recorded. A declared environment has
+        its own versions."""
+        found = []
+        for dag in self.dags.values() if others else ():
+            history, own, shared = dag.history, dict[int, list[str]](), dict[str, dict[str, None]]()
+            instances = (task for added in history.instances.values() for task in added)
+            tasks = [task for task in (*range(len(dag.old_spec.tasks)), *instances) if task not in history.instances]
+            bundles = {task: dag.old_spec.tasks[history.place(task)[0]].payload for task in tasks}
+            for each in history.attempts():
+                if used := [one for one in each.record.dependencies if one.kind is Kind.PACKAGE]:
+                    own[each.task] = [others[one] for one in used if one in others]
+                    packages = {others[one]: None for one in used if one in others and not one.detail}
+                    shared.setdefault(bundles.get(each.task, ""), {}).update(packages)
+            for task in filter(dag.keeps, tasks):
+                if profile_of(dag.old_spec.profile_for(bundles[task])).environment is None:
+                    found += [(dag, task, text) for text in own.get(task, shared.get(bundles[task], ()))]
+        return found
 
     def _number(self, dag: OldDag, task: int) -> int | None:
         """The current number of a task of the old dag; None: it no longer exists."""
         return self._numbers[dag.spec.name].get(dag.old_spec.tasks[task].name)
 
-    def _mark_rerun(self, dag: OldDag, task: int, why: str) -> None:
+    def mark_rerun(self, dag: OldDag, task: int, why: str) -> None:
         """Let the task or instance with this old number run again."""
         if dag.history.place(task)[1] is not None:
             dag.stale.setdefault(task, why)
@@ -177,7 +198,7 @@ class Selection:
             if changed is None or ((changed.rerun or changed.stale) and changed.ended is not None):
                 requester, task = self.requester(started)
                 if requester is not None and task is not None:
-                    self._mark_rerun(requester, task, DAG_CHANGED)
+                    self.mark_rerun(requester, task, DAG_CHANGED)
         for started in self.started:
             requester, task = self.requester(started)
             if started.name in self.dags and not (
@@ -197,7 +218,7 @@ class Selection:
                 follows = child in history.following and old.tasks[mapped].name in old.tasks[child].follows
                 after = history.instances[child][index or 0] if follows else child
                 ahead += [after] if follows and after not in dag.stale else []
-                self._mark_rerun(dag, after, DOWNSTREAM)
+                self.mark_rerun(dag, after, DOWNSTREAM)
         dag.rerun |= dict.fromkeys(downstream_of(dag.spec, dag.rerun), DOWNSTREAM)
         for edge in dag.spec.edges if DAG_CHANGED in dag.rerun.values() else ():
             if edge.parent in dag.rerun and dag.rerun[edge.child] == DAG_CHANGED:  # It may start other dags now.

@@ -4,7 +4,7 @@ A *note* is a line at the end of the reason of a task. The reason of a run has t
 waits for a run gets them with its end. People are shown one sentence for each topic.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 _MARK = "\nnote: "
@@ -21,10 +21,15 @@ class Topic(NamedTuple):
         """The text to add to a reason."""
         return _MARK + self.start + detail.replace("\n", " ")
 
+    def sentence(self, details: Iterable[str]) -> str:
+        """The one for people."""
+        return f"{self.start}{' and '.join(sorted(dict.fromkeys(details)))}; {self.advice}"
+
 
 FOLDER = Topic("tasks have used relative paths in ", "to start them in your folder, submit with --here (here=True)")
+VERSIONS = Topic("kept results were made with ", "to make them again, add --remake (remake=True)")
 
-_TOPICS = (FOLDER,)
+_TOPICS = (FOLDER, VERSIONS)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 
 
@@ -52,5 +57,5 @@ def with_notes(reason: str, notes: str) -> str:
 def sentences(reason: str) -> Iterator[str]:
     """The notes of a reason, for people."""
     for topic, start in zip(_TOPICS, _STARTS, strict=True):
-        if details := {note.removeprefix(start): None for note in _notes(reason) if note.startswith(start)}:
-            yield f"{topic.start}{' and '.join(sorted(details))}; {topic.advice}"
+        if details := [note.removeprefix(start) for note in _notes(reason) if note.startswith(start)]:
+            yield topic.sentence(details)

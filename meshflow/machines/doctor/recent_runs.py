@@ -47,7 +47,7 @@ def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
         task = tasks[end.task]
         tasks += [task] * len(end.rows or ())
         for each in decode(end.dependencies).dependencies if end.dependencies else ():
-            if each.kind is Kind.PACKAGE:
+            if each.kind is Kind.PACKAGE and not each.detail:
                 yield Use(dag.workflow, task.queue, task.needs, module=each.name)
             elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)):
                 yield Use(dag.workflow, task.queue, task.needs, folder=folder)

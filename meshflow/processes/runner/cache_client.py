@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.core.run.notes import VERSIONS
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
 from meshflow.dependencies.check import are_valid_locally, differences
 from meshflow.dependencies.observer import observer
@@ -23,7 +24,7 @@ from meshflow.packing.datasets import dump_data, load_data
 from meshflow.pickling import random_streams
 from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
-from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
@@ -140,6 +141,19 @@ def may_be_kept(
         and not any(each.kind is Kind.UNKNOWN for each in recorded)
         and all(by_name.get(each.name) == each for each in key_inputs(recorded))
     )
+
+
+def version_notes(recorded: Iterable[Dependency]) -> str:
+    """The notes for a kept result with this record."""
+    with observer.paused():
+        return "".join(map(VERSIONS.note, observer.versions.differences(recorded).values()))
+
+
+def with_versions(kept: Outcome | None, job: DagJob) -> Outcome | None:
+    """A kept result with the notes on its versions; None if it must be made again for them."""
+    if kept is None or not (notes := version_notes(dependencies.decode(kept.dependencies).dependencies)):
+        return kept
+    return None if OTHER_VERSIONS in job.forced else replace(kept, reason=kept.reason + notes)
 
 
 def read_key(client: TaskClient, job: DagJob, key: str) -> Dependency:

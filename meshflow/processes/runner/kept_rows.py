@@ -19,7 +19,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_data
 from meshflow.pickling import random_streams
-from meshflow.processes.runner.cache_client import CACHED
+from meshflow.processes.runner.cache_client import CACHED, version_notes
 from meshflow.processes.runner.inputs import input_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol.dependencies import get_dependency
@@ -107,5 +107,6 @@ class _Finder:
         if type(value) is not bytes:
             return None
         record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *used])])
-        fields = Value(value, size_bytes=len(value)), verdict.result.limit, f"{CACHED}: {verdict.receipt.origin}"
+        reason = f"{CACHED}: {verdict.receipt.origin}{version_notes(verdict.receipt.versions)}"
+        fields = Value(value, size_bytes=len(value)), verdict.result.limit, reason
         return TaskEnded(index, 1, State.COMPLETED, *fields, started_at, time.time(), dependencies=record)

@@ -378,6 +378,7 @@ class TaskRunner:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
             raise exc
+        observer.record_versions()
         record, reason = observer.end(), describe(exc)
         is_short = grant.is_out_of_memory(reason)
         process_tree.await_sigterm_after(reason)
@@ -436,14 +437,12 @@ class TaskRunner:
         defined_as = name
         if type(job) is InstanceJob:
             defined_as = job.mapped
-            cached = (
-                cache_client.find_reused(client, job, task, data)
-                if job.is_reusing and isinstance(task, Mappable)
-                else None
-            )
+            if job.is_reusing and isinstance(task, Mappable):
+                cached = cache_client.with_versions(cache_client.find_reused(client, job, task, data), job)
         if cached is None and task.job_options.cache:
             entry = _entry_for(client, job, task, self._bundles[job.payload], defined_as, data)
-            cached = None if name in job.forced or defined_as in job.forced else entry.find(data)
+            if name not in job.forced and defined_as not in job.forced:
+                cached = cache_client.with_versions(entry.find(data), job)
         if cached is not None:
             observer.end()
             return cached
@@ -457,6 +456,7 @@ class TaskRunner:
             TaskContext(name, dag_name, job.workflow, workflow_id, self._node_name),
         )
         del data
+        observer.record_versions(() if entry is None else [vars(task)])
         record = observer.end()
         self._has_signalled = client.has_signalled
         state, reason = _COMPLETED, ""

@@ -75,6 +75,8 @@ class CallOptions(Struct):
     have started."""
     cache: bool = False
     """If the same code was already called with the same arguments, use the stored result and make no call."""
+    remake: bool = False
+    """With `cache`: make the call again if its stored result was made with other versions of packages or programs."""
     resources: tuple[tuple[str, Any], ...] = ()
     """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
     home: NodeId = NO_NODE
@@ -92,7 +94,7 @@ class CallOptions(Struct):
             raise UsageError(f"priority must be a whole number, not {self.priority!r}")
         if self.timeout_s is not None and not (isinstance(self.timeout_s, int | float) and self.timeout_s > 0):
             raise UsageError(f"timeout_s must be a number above 0, or None for no limit, not {self.timeout_s!r}")
-        for name in ("at_most_once", "cache"):
+        for name in ("at_most_once", "cache", "remake"):
             if not isinstance(value := getattr(self, name), bool):
                 raise UsageError(f"{name} must be True or False, not {value!r}")
 
@@ -137,6 +139,7 @@ class Options(NeedOptions, total=False):
     timeout_s: float | None
     at_most_once: bool
     cache: bool
+    remake: bool
 
 
 class PreparedFunction:
@@ -188,6 +191,7 @@ class PreparedFunction:
             needs, self._row_needs = options.needs(name)
             self._function = replace(self._function, needs=needs)
         self._key = function_key(function) if options.cache else None
+        self._has_environment = bool(environment)
         if self._key and environment:
             self._key += environment
         if options.home:
@@ -219,6 +223,7 @@ class PreparedFunction:
         else:
             key = self._key and arguments_key(f"{self._key}{uses or ''}", arguments, keywords or {})
             call = KeyedCall(self._function, data, key=key, stream=str(numbers))
+            call.remake, call.has_environment = self.options.remake, self._has_environment
         call.code_data = self._data
         if self._held is not None or managed_count != manager_proxies.pickled_count:
             call.held = self._held, arguments, keywords

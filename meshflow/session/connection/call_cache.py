@@ -9,6 +9,7 @@ Invariants:
 3. A store that does not answer delays calls by at most ten seconds. Then they are made as if there were no cache.
 """
 
+import logging
 import math
 import os
 import time
@@ -20,8 +21,10 @@ from functools import partial
 from typing import Any
 
 from meshflow.core.caller.call_batches import Call
+from meshflow.core.run.notes import VERSIONS
 from meshflow.core.upkeep.result_generations import generation, lookup_requests, parts_name, save_requests
 from meshflow.dependencies.check import RecordedResult
+from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints import fingerprint
 from meshflow.fingerprints.digest import digest_of
@@ -30,6 +33,7 @@ from meshflow.interpreter import process_environment
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
+from meshflow.protocol.dependencies import decode
 from meshflow.protocol.requests import Answer, Request
 from meshflow.session.connection.call_results import Outcome
 from meshflow.session.connection.store_requests import StoreRequests
@@ -49,6 +53,8 @@ _BATCH_COUNT = 256
 _BACKOFF_S = 10.0
 """After the store has not answered, no results are looked up for this time, in seconds."""
 
+_LOG = logging.getLogger(__name__)
+
 
 class KeyedCall(Call, frozen=False, eq=False):
     """A call whose result is stored."""
@@ -57,6 +63,9 @@ class KeyedCall(Call, frozen=False, eq=False):
     """The key of the result; empty if the result is not stored."""
     stream: str = ""
     """The identity of its seeded random numbers."""
+    remake: bool = False
+    has_environment: bool = False
+    """Whether it has a declared one, whose versions are not those of this program."""
 
 
 def function_key(function: Callable[..., object]) -> str:
@@ -96,6 +105,7 @@ class CallCache:
         """Starts the saving of results in parts."""
         self._waiting_bytes = 0
         self._backoff_until = -math.inf
+        self._versions, self._told = Versions(), set[str]()
 
     @property
     def is_saving(self) -> bool:
@@ -198,7 +208,7 @@ class CallCache:
             if is_old and isinstance(old, bytes):
                 self._queue_write(key, old)
                 new = old
-            if isinstance(new, bytes) and _deliver(call, new, code):
+            if isinstance(new, bytes) and self._deliver(call, new, code):
                 call.mark, call.data, call.held, call.code_data = None, b"", None, None  # as after a call was made
             else:
                 call.mark = _CachingOutcome(self, key, outcome)
@@ -211,7 +221,7 @@ class CallCache:
         outcome: Any = call.mark
         if outcome is None:
             return
-        if not found or not _is_valid(found[0], call, code):
+        if not found or not self._is_valid(found[0], call, code):
             call.mark = _CachingOutcome(self, key, outcome)
             self._send([call], code)
             return
@@ -221,6 +231,29 @@ class CallCache:
             self.save(key, found[0], deliver)
         else:
             deliver()
+
+    def _is_valid(self, result: object, call: Call, code: bytes) -> bool:
+        """Warns once of each other version with which a valid result was made."""
+        if not isinstance(result, RecordedResult) or not isinstance(call, KeyedCall):
+            return True
+        with suppress(Exception):  # The values that the program has set may be anything.
+            recorded = () if call.has_environment else decode(result.record).dependencies
+            others = {*self._versions.differences(recorded).values()}
+            if (others and call.remake) or not result.is_valid(code, call.stream):
+                return False
+            if new := others - self._told:
+                self._told |= new
+                _LOG.warning("calls of %r: %s", call.function.name, VERSIONS.sentence(new))
+            return True
+        return False
+
+    def _deliver(self, call: Call, data: bytes, code: bytes) -> bool:
+        """Pass the stored result to the future of a call. False: it cannot be read here, or no longer holds."""
+        found = [each for each in _load(data) if self._is_valid(each, call, code)]
+        outcome: Any = call.mark
+        if found:
+            _complete(outcome.set_cached, found[0])
+        return bool(found)
 
 
 def _write(key: str, content: buffers.LazyFile) -> parts.Steps[object]:
@@ -249,21 +282,6 @@ def _load(data: bytes | MemoryFile) -> list[object]:
 def _complete(set_result: Callable[[Any], None], result: object) -> None:
     with suppress(InvalidStateError):  # It was cancelled.
         set_result(result.result if isinstance(result, RecordedResult) else result)
-
-
-def _is_valid(result: object, call: Call, code: bytes) -> bool:
-    with suppress(Exception):  # The values that the program has set may be anything.
-        return not isinstance(result, RecordedResult) or result.is_valid(code, getattr(call, "stream", ""))
-    return False
-
-
-def _deliver(call: Call, data: bytes, code: bytes) -> bool:
-    """Pass the stored result to the future of a call. False: it cannot be read here, or no longer holds."""
-    found = [each for each in _load(data) if _is_valid(each, call, code)]
-    outcome: Any = call.mark
-    if found:
-        _complete(outcome.set_cached, found[0])
-    return bool(found)
 
 
 class _CachingOutcome:

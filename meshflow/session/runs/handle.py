@@ -55,7 +55,7 @@ class RetryPlan(Protocol):
     is_same_code: bool
     """Whether the retry uses the code of the old run."""
     other_versions: Sequence[str]
-    """The differences in installed packages since the old run was submitted."""
+    """The packages and programs with which kept results were made, if other versions would run now."""
 
     @property
     def again(self) -> tuple["Rerun", ...]:
@@ -402,6 +402,7 @@ class RunHandle:
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> "RunHandle":
         """Run the tasks again that did not complete or have changed, and all tasks that depend on them. Returns the new
         run.
@@ -410,7 +411,8 @@ class RunHandle:
         code of the old run is used. `arguments` replace those with the same names. Completed tasks and sub-dags keep
         their results if they have not changed. The old run does not change. Tasks with `at_most_once` that may have run
         are repeated only with `rerun_at_most_once`. The tasks or instances in `again` run in any case. The new
-        run keeps going after failures if the old one did, or with `keep_going`.
+        run keeps going after failures if the old one did, or with `keep_going`. With `remake`, results are made again
+        if they were made with other versions of packages or programs.
 
         Raises:
             NotRetryable: the run has not ended, or has completed and nothing has changed, or necessary data is missing,
@@ -420,7 +422,12 @@ class RunHandle:
                 contains its id.
         """
         planned = self.plan_retry(
-            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+            arguments,
+            same_code=same_code,
+            rerun_at_most_once=rerun_at_most_once,
+            again=again,
+            keep_going=keep_going,
+            remake=remake,
         )
         for doubt in planned.doubts:
             warnings.warn(doubt, stacklevel=2)
@@ -434,6 +441,7 @@ class RunHandle:
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
         keep_going: bool = False,
+        remake: bool = False,
     ) -> RetryPlan:
         """The plan of a `retry`. `str()` of it lists the tasks that would run again, and why. Its method `start()`
         starts the new run.
@@ -447,6 +455,7 @@ class RunHandle:
             rerun_at_most_once=rerun_at_most_once,
             again=again,
             keep_going=keep_going,
+            remake=remake,
         )
 
     def _pause(self, at: float | None) -> bool:

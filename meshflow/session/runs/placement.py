@@ -14,6 +14,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import POOLS
 from meshflow.packing.bundles import bound_to_folder
 from meshflow.packing.submission import Submission
+from meshflow.protocol.dependencies import OTHER_VERSIONS
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
 from meshflow.protocol.pools import Pool, own_queue, pools_in
 from meshflow.protocol.profile import profile_of
@@ -45,6 +46,29 @@ def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -
     if spec.placement.pool:
         check_placement(submission, spec.placement, mesh)
     return placed(submission, spec.placement)
+
+
+def remaking(submission: Submission, mesh: Mesh) -> Submission:
+    """The submission that makes those results again which were made with other versions than would run now.
+
+    Raises:
+        UsageError: nodes would ignore this.
+    """
+    if submission.has_parts:
+        raise UsageError("a flow of flows packs its flows only when it runs; use --remake on each of them")
+    refuse_older_nodes(mesh, "--remake")
+    dags = {
+        name: replace(dag, spec=replace(dag.spec, forced=(OTHER_VERSIONS,))) for name, dag in submission.dags.items()
+    }
+    return dataclasses.replace(submission, dags=dags)
+
+
+def refuse_older_nodes(mesh: Mesh, options: str) -> None:
+    """Raises:
+    UsageError: some nodes do not know these options.
+    """
+    if old := ", ".join(each.member.name for each in mesh.nodes() if each.member.build < _SINCE_BUILD):
+        raise UsageError(f"older nodes would ignore {options}; upgrade {old}")
 
 
 def _in_folder(dag: DagDefinition, folder: str) -> DagDefinition:
@@ -84,9 +108,8 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
     name, members = submission.spec.name, mesh.living()
     if placement.is_here and not placement.folder:
         raise UsageError(f"workflow {name!r} cannot start here, because the current folder no longer exists")
-    relies_on_nodes = (placement.is_here or placement.pool) and (submission.has_parts or is_schedule)
-    if relies_on_nodes and (old := [each.member.name for each in mesh.nodes() if each.member.build < _SINCE_BUILD]):
-        raise UsageError(f"older nodes would run {name!r} without --here and --pool; upgrade {', '.join(old)}")
+    if (placement.is_here or placement.pool) and (submission.has_parts or is_schedule):
+        refuse_older_nodes(mesh, "--here and --pool")
     if not placement.pool and sum(len(each.pools) for each in members) < 2:
         return
     pools = {pool.name: pool for _, pool in pools_in(mesh.perform([ListRuns(parent=POOLS)])[0]) if not pool.is_closed}

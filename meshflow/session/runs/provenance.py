@@ -51,7 +51,7 @@ def provenance(client: "Session", view: "RunView") -> Provenance:
     used = dict.fromkeys(_at_submission(spec, files))
     on_nodes: dict[str, dict[str, None]] = {}
     for each in _dependencies(client, view):
-        if each.kind is Kind.PACKAGE:
+        if each.kind is Kind.PACKAGE and not each.detail:
             on_nodes.setdefault(each.name, {})[each.state] = None
         elif each.kind in (Kind.MODULE, Kind.READ) and each.detail not in (POSSIBLE, MEASURED):
             used[each.name] = None

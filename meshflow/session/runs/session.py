@@ -140,6 +140,7 @@ class Session:
         id: str | None = None,
         here: bool = False,
         pool: str | None = None,
+        remake: bool = False,
     ) -> RunHandle:
         """Submit a packed workflow, to start at once or at the time `at`. The options are those of `Client.submit`.
 
@@ -151,7 +152,7 @@ class Session:
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import for_nodes, save_data
         from meshflow.session.runs.fit_check import refuse_old_nodes, warn_of_misfits
-        from meshflow.session.runs.placement import check_placement, placed
+        from meshflow.session.runs.placement import check_placement, placed, remaking
         from meshflow.session.runs.start_times import start_of
         from meshflow.sources.script import current_folder
 
@@ -167,6 +168,7 @@ class Session:
         if submission.environments.locks:
             refuse_old_nodes(self.mesh)
         submission = placed(for_nodes(submission, self.mesh), placement)
+        submission = remaking(submission, self.mesh) if remake else submission
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
             return earlier

@@ -1,0 +1,96 @@
+"""The versions of the packages and programs that a result was made with. If they differ from those that would run now,
+the result is kept, and its user is told.
+
+Nothing is imported or started to find a version, so it is the same before and after a task has run.
+"""
+
+import glob
+import os
+import re
+import shutil
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cache
+from hashlib import blake2b
+
+from meshflow.dependencies import commands
+from meshflow.dependencies.paths import dependency_name
+from meshflow.protocol.dependencies import DIGITS, PROGRAM, Dependency, Kind
+from meshflow.sources.distributions import version_of
+
+_NODE_PATH = "$PATH"
+_HEAD_BYTES = 128 * 1024
+"""A program is known by its size and its beginning, where a compiled one has the id of its build."""
+_SHEBANG = re.compile(r"#! ?(/\S*/python[\d.]*)\s")
+
+
+class Versions:
+    """Looks at each package and program once."""
+
+    def __init__(self) -> None:
+        self._state = cache(_state)
+
+    def of(self, names: Iterable[str], detail: str = "") -> list[Dependency]:
+        """The dependencies on those of these packages or programs that have a version."""
+        path = os.environ.get("PATH", os.defpath) if detail else ""
+        states = ((name, self._state(name, detail, path)) for name in names)
+        return [Dependency(Kind.PACKAGE, name, state, detail) for name, state in states if state]
+
+    def of_command(self, code: Iterable[str], path: str, node_path: str) -> Iterator[Dependency]:
+        """Those of a command with these programs and scripts, and this PATH. Its task has begun with `node_path`."""
+        folders, detail = [*map(os.path.normpath, path.split(":"))], PROGRAM + path.replace(node_path, _NODE_PATH, 1)
+        pythons = [each for each in code if commands.is_python(each) and not each.endswith(".py")]
+        for each in code:
+            folder, name = os.path.split(each)
+            is_installed = not dependency_name(each) and "/meshflow-" not in each
+            if (folder in folders or is_installed) and each != sys.executable and name not in commands.SHELLS:
+                name = name if folder in folders else each
+                yield Dependency(Kind.PACKAGE, name, self._state(name, detail, node_path), detail)
+        for script in code if pythons else ():
+            text = commands.read_text(script)
+            if script.endswith(".py") or "python" in text.partition("\n")[0]:
+                names = {*commands.imported_names(text)} - sys.stdlib_module_names - {"meshflow"}
+                yield from self.of(sorted(names), _python_of(text, pythons[0], node_path))
+
+    def differences(self, recorded: Iterable[Dependency]) -> dict[Dependency, str]:
+        """The packages and programs among these that have another version here, each with both for people."""
+        versions = (each for each in recorded if each.kind is Kind.PACKAGE and each.state)
+        found = {each: _change(each, now.state) for each in versions for now in self.of([each.name], each.detail)}
+        return {each: text for each, text in found.items() if text}
+
+
+def _python_of(script: str, started: str, node_path: str) -> str:
+    """The Python for a script with this text: its name if the node finds it so, or its path; empty: this one."""
+    python = named[1] if (named := _SHEBANG.match(script)) else started
+    name = os.path.basename(python)
+    return (
+        ""
+        if python == sys.executable
+        else name
+        if not named and shutil.which(name, path=node_path) == python
+        else python
+    )
+
+
+def _state(name: str, detail: str, node_path: str) -> str:
+    if not detail.startswith(PROGRAM):
+        prefix = glob.escape(os.path.dirname(os.path.dirname(shutil.which(detail, path=node_path) or "")))
+        return version_of(name, glob.glob(f"{prefix}/lib/python*/*-packages") if detail else sys.path)
+    path = shutil.which(name, path=detail.removeprefix(PROGRAM).replace(_NODE_PATH, node_path, 1))
+    with suppress(OSError), open(path or "", "rb") as file:
+        digest = blake2b(file.read(_HEAD_BYTES), digest_size=DIGITS // 2).hexdigest()
+        return f"{digest}-{file.seek(0, os.SEEK_END)} {os.path.realpath(file.name)}"
+    return ""
+
+
+def _change(old: Dependency, state: str) -> str:
+    if state == old.state:
+        return ""
+    if not old.detail.startswith(PROGRAM):
+        return f"{old.name} {old.state} (now {state})"
+    (content, _, before), (new_content, _, now) = old.state.partition(" "), state.partition(" ")
+    if before == now:
+        return f"{before} (whose file has changed)"
+    is_moved = content == new_content and not os.path.exists(before)
+    return "" if is_moved else f"{before} (now {now})"
