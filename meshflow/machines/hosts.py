@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
+from itertools import chain
 from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote, unquote
@@ -22,7 +23,7 @@ from meshflow.environments.packages import requirements
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages
+from meshflow.machines import environment, node_process, packages, succession
 from meshflow.machines.local_node import (
     LocalNode,
     ensure_local_node,
@@ -93,6 +94,19 @@ def host_note(mesh: str, host: str) -> Path:
 def noted_hosts(mesh: str) -> list[str]:
     """The hosts on which `up` may have left something."""
     return sorted(unquote(path.name) for path in _notes(mesh).glob("*"))
+
+
+def meant_hosts(mesh: str, hosts: Sequence[str]) -> list[str]:
+    """The hosts as they are noted, for names that may lack the user.
+
+    Raises:
+        UsageError: a text is not the name of a host.
+    """
+    for host in hosts:
+        check_host(host)
+    noted = noted_hosts(mesh)
+    meant = [[each for each in noted if host in (each, each.rpartition("@")[2])] or [host] for host in hosts]
+    return [*chain(*meant)]
 
 
 def _notes(mesh: str) -> Path:
@@ -184,6 +198,15 @@ def planned_commands(config: Config, request: Request) -> list[str]:
 def _node_command(python: str, mesh: str, request: Request, host: str, places: Sequence[str], folder: str) -> list[str]:
     command = [python, "-P", "-m", "meshflow", "node", "--mesh", mesh, "--name", request.name_on(host)]
     return [*command, *places, "--key-file", f"{folder}/mesh.key", *request.words]
+
+
+def install_on(session: SshSession, folder: str, base: str, notify: Notify) -> str:
+    """Make an environment like this one in a folder of a host, from the Python `base`. Returns its Python."""
+    pins = requirements()
+    notify(f"{session.host}: installing MeshFlow and {len(pins)} packages")
+    session.call(node_process.create, folder)
+    session.call(environment.install, folder, base, PYTHON, pins, packages.archive())
+    return environment.python_in(folder)
 
 
 class _Host:
@@ -284,11 +307,8 @@ class _Host:
         return self._session.call(node_process.start, self._folder, self._mesh, command, variables, keys, note)
 
     def _install(self) -> str:
-        pins = requirements()
-        self._notify(f"{self._name}: installing MeshFlow and {len(pins)} packages")
-        self._session.call(node_process.create, self._folder)
-        self._session.call(environment.install, self._folder, self._request.python, PYTHON, pins, packages.archive())
-        return self._check(environment.python_in(self._folder))
+        self._session.call(succession.tidy_environments, self._folder)
+        return self._check(install_on(self._session, self._folder, self._request.python, self._notify))
 
     def _await_member(self, address: str, local: LocalNode) -> Member:
         """Both nodes answer this host, and the one here knows the other."""

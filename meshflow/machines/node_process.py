@@ -1,6 +1,6 @@
 """A node that outlives the command that starts it. All that belongs to it is in one folder below the state folder:
 
-    up/nodes/<name>/process.json   the process, and from where and with which options it was started
+    up/nodes/<name>/process.json   the process, from where and with which options it was started, and its successor
     up/nodes/<name>/node.log       and node.log.1 (`logger.py`)
     up/nodes/<name>/mesh.key       on other hosts
     up/nodes/<name>/environment/   after `up --install`
@@ -23,12 +23,15 @@ import socket
 import subprocess
 import threading
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from meshflow.network.remote_host import nodes, runtime_folders, start_time, state_folder
+from meshflow.network.remote_host import nodes, read_process, runtime_folders, start_time, state_folder
+
+LOG_VARIABLE = "_MESHFLOW_LOG"
 
 _START_S = 120.0
 """The time for a node to begin to listen. Its Python may be on a slow network file system."""
@@ -52,8 +55,24 @@ def create(folder: str) -> None:
 def noted(folder: str) -> dict[str, Any]:
     """The `pid`, `address` and `options` of the last node of this folder; empty: there was none."""
     with suppress(OSError, ValueError):
-        return dict(json.loads(Path(folder, "process.json").read_text()))
+        return read_process(Path(folder, "process.json"))
     return {}
+
+
+def note_process(folder: str, process: dict[str, Any]) -> None:
+    """Replace what `noted` returns. The folder must be `locked`."""
+    Path(folder, "process.new").write_text(json.dumps(process))
+    Path(folder, "process.new").replace(Path(folder, "process.json"))
+
+
+@contextmanager
+def locked(folder: str) -> Iterator[None]:
+    """Make the folder, and let no other command start a node for it meanwhile."""
+    create(folder)
+    with open(Path(folder, "start.lock"), "w") as lock:
+        with suppress(OSError):  # Some network file systems have no locks.
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def running(folder: str) -> dict[str, Any] | None:
@@ -122,22 +141,18 @@ def start(
     Raises:
         RuntimeError: it has ended; the message has the end of its log.
     """
-    create(folder)
-    with open(Path(folder, "start.lock"), "w") as lock:
-        with suppress(OSError):  # Some network file systems have no locks.
-            fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(folder):
         process = running(folder)
         if process is None:
             if keys:
                 with open(Path(folder, "mesh.key"), "w", opener=_open_private) as file:
                     file.write(keys)
-            with open(Path(folder, "node.log"), "a", opener=_open_private) as log:
-                pid = _detach(command, {**os.environ, **variables, "_MESHFLOW_LOG": log.name}, log.fileno())
+            pid = detach(folder, command, {**os.environ, **variables}, None)
             process = {**note, "pid": pid, "born": start_time(pid), "address": "", "host": socket.gethostname()}
             process["temporary"] = os.path.abspath(os.environ.get("TMPDIR") or "/tmp")
-            Path(folder, "process.json").write_text(json.dumps(process))
+            note_process(folder, process)
         process["address"] = process["address"] or _await_address(folder, mesh, process["pid"])
-        Path(folder, "process.json").write_text(json.dumps(process))
+        note_process(folder, process)
     return str(process["address"])
 
 
@@ -145,10 +160,13 @@ def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def _detach(command: list[str], environment: dict[str, str], log: int) -> int:
-    node = subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
-    )
+def detach(folder: str, command: list[str], variables: dict[str, str], cwd: str | None) -> int:
+    """Start a node with the log of this folder, in a session of its own. Returns its process id."""
+    with open(Path(folder, "node.log"), "a", opener=_open_private) as log:
+        variables, nothing = {**variables, LOG_VARIABLE: log.name}, subprocess.DEVNULL
+        node = subprocess.Popen(
+            command, stdin=nothing, stdout=log, stderr=log, env=variables, cwd=cwd, start_new_session=True
+        )
     threading.Thread(target=node.wait, daemon=True).start()
     return node.pid
 

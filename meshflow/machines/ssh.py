@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process
+from meshflow.machines import environment, node_process, succession
 from meshflow.network.ssh import SshSession
 
 _logins = threading.Semaphore(10)
@@ -14,9 +14,9 @@ _logins = threading.Semaphore(10)
 
 
 def open_session(host: str, python: str = "") -> SshSession:
-    """A session that can call `environment` and `node_process`. Raises as `SshSession`."""
+    """A session that can call `environment`, `node_process` and `succession`. Raises as `SshSession`."""
     with _logins:
-        return SshSession(host, (installer, environment, node_process), (python, sys.executable))
+        return SshSession(host, (installer, environment, node_process, succession), (python, sys.executable))
 
 
 def folder_on(session: SshSession, mesh: str) -> str:

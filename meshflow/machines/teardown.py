@@ -1,23 +1,23 @@
 """`down`: drains the nodes that `up` has started, and removes all that it has written. Stores and replicas stay."""
 
+import operator
 import os
 import shlex
 import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from itertools import chain
 from typing import Any
 
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError
-from meshflow.machines import node_process
-from meshflow.machines.hosts import Notify, host_note, noted_hosts, on_each, status_at
+from meshflow.machines import node_process, succession
+from meshflow.machines.hosts import Notify, host_note, meant_hosts, noted_hosts, on_each, status_at
 from meshflow.machines.local_node import key_note, local_folder, other_local_hosts
 from meshflow.machines.ssh import folder_on, open_session
 from meshflow.network.folder import runtime_folder, shared_key_path, state_path
 from meshflow.network.remote_host import up_nodes
-from meshflow.network.ssh import SshError, check_host
+from meshflow.network.ssh import SshError
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Status
 from meshflow.session.connection.connect import open_mesh
@@ -48,11 +48,7 @@ class Teardown:
         Raises:
             UsageError: a text is not the name of a host.
         """
-        for host in hosts:
-            check_host(host)
-        noted = noted_hosts(self._mesh)
-        meant = [[each for each in noted if host in (each, each.rpartition("@")[2])] or [host] for host in hosts]
-        return on_each(chain(*meant), self._stop_host)
+        return on_each(meant_hosts(self._mesh, hosts), self._stop_host)
 
     def _stop_host(self, host: str) -> str:
         note = host_note(self._mesh, host)
@@ -85,7 +81,7 @@ class Teardown:
             self._notify(f"up has also started a node on {host}; to stop it, type there: meshflow down")
         is_last = not (others or noted_hosts(self._mesh) or self._has_other_nodes(folder))
         try:
-            outcome = STOPPED if self._stop("this host", folder, lambda call, *given: call(*given)) else HAD_ENDED
+            outcome = STOPPED if self._stop("this host", folder, operator.call) else HAD_ENDED
         except RuntimeError as problem:
             raise MeshflowError(f"on this host, {problem}") from None
         outcome = outcome if os.path.isdir(folder) else NOT_STARTED
@@ -118,6 +114,7 @@ class Teardown:
 
     def _stop(self, host: str, folder: str, call: Callable[..., Any]) -> bool:
         """`call` runs a function on the host. Returns whether the node was running."""
+        call(succession.end_successor, folder)
         process = call(node_process.running, folder)
         if process is None:
             return False

@@ -103,6 +103,14 @@ def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
     return addresses, list(dict.fromkeys(keys))
 
 
+def read_process(path: Path) -> dict[str, Any]:
+    """A file `process.json` of `up`. When its node has ended, it describes the successor, if there is one."""
+    process = dict(json.loads(path.read_text()))
+    if "successor" in process and start_time(process["pid"]) != process["born"]:
+        process.update(process.pop("successor"))
+    return process
+
+
 def up_nodes(state: Path) -> list[dict[str, Any]]:
     """What `up` has noted of its nodes in a state folder (`machines/node_process.py`), those of this host first. `word`
     names the host in the command, and is empty where that was typed."""
@@ -110,7 +118,7 @@ def up_nodes(state: Path) -> list[dict[str, Any]]:
     for path in sorted(state.glob("up/nodes/*/process.json")):
         with suppress(OSError, ValueError, TypeError):
             word = "" if path.parent.name.startswith("@") else unquote(path.parent.name)
-            found.append({"host": "", "origin": "", "address": "", **json.loads(path.read_text()), "word": word})
+            found.append({"host": "", "origin": "", "address": "", **read_process(path), "word": word})
     return sorted(found, key=lambda each: (each["host"] != socket.gethostname(), each["word"]))
 
 

@@ -31,7 +31,7 @@ from meshflow.errors import MeshflowError, PeerError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.interpreter.installed_packages import installed
-from meshflow.network.address import addresses_to_try, parse_address, resolve
+from meshflow.network.address import Address, addresses_to_try, parse_address, resolve
 from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
@@ -154,6 +154,9 @@ class NodeOptions(Struct):
     share: ShareOptions = ShareOptions()
     idle_s: float = IDLE_S
     """A guest leaves after this time without work."""
+    former_port: int = 0
+    former_peers: tuple[str, ...] = ()
+    """These two are those of the node that this one replaces. The port is used unless `bind` names one."""
 
 
 def serve(options: NodeOptions) -> int:
@@ -217,7 +220,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     loop = asyncio.get_running_loop()
     folder = runtime_folder(options.mesh, os.environ)
     ring = KeyRing(folder, state_path(options.mesh, os.environ), options.key_file or "")
-    bind = parse_address(options.bind or "127.0.0.1", 0)
+    bind = _bind_address(options)
     ring.found.check_bind(resolve(bind))
     options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback else "lan"))
     locator = _store_locator(options, ring)
@@ -262,7 +265,9 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     shell.on_schedules, shell.on_pools = side_processes.update_watches, partial(_follow_pools, shell, side_processes)
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
     try:
-        shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
+        shell.start(
+            [seed for seed in dict.fromkeys((*seeds, *options.former_peers)) if seed != member.address], member.slots
+        )
         moved = asyncio.Event()
         registering = loop.create_task(_stay_registered(folder, shell, moved, local, options.key_file))
         await asyncio.sleep(0)
@@ -280,6 +285,11 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         shelf.close()
         spool.close()
         monitoring.close(_NOTIFY_GRACE_S)
+
+
+def _bind_address(options: NodeOptions) -> Address:
+    bind = parse_address(options.bind or "127.0.0.1", 0)
+    return bind if bind.port else replace(bind, port=options.former_port)
 
 
 def _refuse_outdated(seeds: Sequence[str], mesh: str, ring: KeyRing, limits: TransportSettings) -> None:

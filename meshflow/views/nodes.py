@@ -122,7 +122,7 @@ def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
             "earlier_build",
             f"node {status.member.name} has MeshFlow {status.version}, which lacks features of other nodes, "
             "so it manages no runs",
-            "upgrade it",
+            "upgrade MeshFlow there, and then: meshflow up --restart",
         )
         for status in statuses
         if status.member.build < latest and not status.member.is_outdated

@@ -21,7 +21,7 @@ from meshflow.cli.app import cli
 from meshflow.config.settings import Settings
 from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages
+from meshflow.machines import environment, node_process, packages, succession
 from meshflow.machines.job_script import write_addresses
 from meshflow.machines.local_node import key_note
 from meshflow.machines.pools import put_pool
@@ -50,7 +50,7 @@ def meshflow(*words: str) -> Result:
     return CliRunner().invoke(cli, words)
 
 
-@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process])
+@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process, succession])
 def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(module), feature_version=(3, 7))
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
@@ -59,6 +59,7 @@ def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> Non
     assert {name for name in imported if name.partition(".")[0] not in sys.stdlib_module_names} <= {
         remote_host.__name__,
         installer.__name__,
+        node_process.__name__,
         "uv",  # if the host has it
     }
 

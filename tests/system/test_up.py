@@ -136,6 +136,56 @@ def test_down_lets_tasks_finish_also_if_it_is_interrupted_and_repeated(hosts: Ho
     assert lab1.run("meshflow logs").stdout.count("working") == 1
 
 
+def test_restart_replaces_all_hosts_while_a_run_goes_on(hosts: Hosts, tmp_path: Path) -> None:
+    lab1, lab2, lab3, _ = hosts.values()
+    lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
+    lab1.run("meshflow up lab2 --slots 3 --offers detector=1")
+    lab1.run("meshflow up lab3 --queues gpu")
+
+    def nodes() -> list[tuple[object, ...]]:
+        items = json.loads(lab3.run("meshflow nodes -o json").stdout)["items"]
+        return [
+            (each["name"], each["address"], each["slots"], each["queues"]) for each in items if each["state"] == "alive"
+        ]
+
+    before, pids = nodes(), [node_of(host) for host in (lab1, lab2, lab3)]
+    submit_gated(lab1, tmp_path / "gate")
+    with lab1.start("meshflow", "up", "--restart") as restart:
+        assert restart.stderr.readline().startswith("node lab2 waits for running tasks (1)")
+        (tmp_path / "gate").touch()
+        output, errors = restart.communicate(timeout=PATIENCE_S)
+    assert (restart.returncode, errors) == (0, "")
+    assert [line.split()[:2] for line in output.splitlines()] == [
+        [host, "restarted"] for host in ("here", "lab2", "lab3")
+    ]
+    assert nodes() == before
+    assert {node_of(host) for host in (lab1, lab2, lab3)}.isdisjoint(pids)
+    assert lab1.run("meshflow result").stdout == "done\n"
+    assert lab1.run("meshflow logs").stdout.count("working") == 1
+
+    pid = node_of(lab2)
+    failed = lab1.run("meshflow up --restart lab2 lab3 closed --python /bin/false", 1)
+    assert "error: lab2: /bin/false of node lab2 has an older MeshFlow, or none; upgrade it" in failed.stderr
+    assert node_of(lab2) == pid
+    assert states(lab1.run("meshflow up --restart lab3")) == {"lab3": "restarted"}
+
+
+@LONG
+@needs_program("mongod")
+def test_restart_keeps_a_replicated_store_whole(tmp_path: Path) -> None:
+    with running_hosts(tmp_path) as hosts:
+        lab1, lab2, *_ = hosts.values()
+        (lab2.home / ".bash_profile").write_text(f"export PATH={shlex.quote(os.environ['PATH'])}\n")
+        (lab1.home / "job.py").write_text(WORK)
+        lab1.run("meshflow up lab2 lab3")
+        lab1.run("meshflow store replicate")
+        eventually(lambda: lab1.run("meshflow status -o json").stdout.count('"has_vote": true') == 2, "two replicas")
+        lab1.run("meshflow submit job.py --wait")
+        assert [*states(lab1.run("meshflow up --restart", timeout_s=300)).values()] == ["restarted"] * 3
+        assert lab1.run("meshflow result").stdout == "done\n"
+        lab1.run("meshflow submit job.py --wait")
+
+
 def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) -> None:
     lab1, lab2, *_ = hosts.values()
     lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
@@ -359,4 +409,9 @@ def test_install_copies_a_checkout_and_the_packages_that_are_here(hosts: Hosts, 
     lab1.run(f"{meshflow} up --queues workflow,dag --bind 10.213.77.1")
     assert "warning" not in lab1.run(f"{meshflow} up lab2 --install", timeout_s=600).stderr
     assert "/up/nodes/lab2/environment/bin/python" in lab2.processes()[node_of(lab2)]
+    assert "working on lab2" in lab1.run(f"{meshflow} submit job.py --follow").stdout
+    for _ in range(2):
+        lab1.run(f"{meshflow} up lab2 --restart --install", timeout_s=600)
+    [made] = lab2.home.glob(".local/state/meshflow/default/up/nodes/lab2/installed-*")
+    assert lab2.processes()[node_of(lab2)].startswith(f"{made.with_name('environment').resolve()}/bin/python")
     assert "working on lab2" in lab1.run(f"{meshflow} submit job.py --follow").stdout

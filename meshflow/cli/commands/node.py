@@ -1,6 +1,7 @@
 """`meshflow node`: run a node in this terminal."""
 
 import logging
+import os
 import signal
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
@@ -14,6 +15,7 @@ from meshflow.errors import UsageError
 from meshflow.version import __version__
 
 if TYPE_CHECKING:
+    from meshflow.node.serve import NodeOptions
     from meshflow.protocol.member import Member
 
 
@@ -74,7 +76,7 @@ def node(
     from meshflow.processes.supervisor.launcher import started_early
     from meshflow.store.process_start import early_child
 
-    config = load_config()
+    config, order = load_config(), os.environ.pop("_MESHFLOW_SUCCEEDS", "")  # See `machines/succession.py`.
     try:
         install(config.logging, logging.WARNING if given["quiet"] else logging.INFO, log_format)
     except (ValueError, TypeError, AttributeError, ImportError) as problem:
@@ -114,8 +116,17 @@ def node(
             exit_with_stdin()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-        code = run_node(options)
+        code = run_node(_as_successor(options, order) if order else options)
     ctx.exit(code)
+
+
+def _as_successor(options: "NodeOptions", order: str) -> "NodeOptions":
+    """Wait until the node that this one replaces has drained."""
+    from meshflow.machines.succession import succeed
+    from meshflow.protocol.structs import replace
+
+    port, peers = succeed(order)
+    return replace(options, former_port=port, former_peers=tuple(peers))
 
 
 def _log_start(member: "Member") -> None:

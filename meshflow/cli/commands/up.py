@@ -13,6 +13,7 @@ from meshflow.errors import MeshflowError, UsageError
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
+    from meshflow.machines.hosts import Request
     from meshflow.protocol.member import Member
 
 _HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "--redis-port")
@@ -22,6 +23,7 @@ _HELP = {
     "--name": "Name of the node or pool.  [default: that of the host]",
     "--bind": "Address of the node here.  [default: all interfaces]",
 }
+_STATES = {True: "started", False: "running"}
 _NOT_PASSED = ("--until-eof", "--toward", "--connect", "--config")
 
 
@@ -51,6 +53,7 @@ def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
 @click.argument("hosts", nargs=-1, metavar="[HOST]...")
 @click.option("--python", metavar="PATH", default="", help="Python on the hosts.  [default: the same path as here]")
 @click.option("--install", is_flag=True, help="Make an environment on each host, with the packages that are here.")
+@click.option("--restart", is_flag=True, help="Replace the running nodes in turn, as after an upgrade.")
 @pool_options
 @click.option("--dry-run", is_flag=True, help="Print the commands or the job script, and start nothing.")
 @mesh_options
@@ -61,6 +64,7 @@ def up(
     hosts: tuple[str, ...],
     python: str,
     install: bool,
+    restart: bool,
     dry_run: bool,
     mesh: str | None,
     key_file: str | None,
@@ -72,6 +76,9 @@ def up(
     one here. --bind, --advertise, --join, --key-file, --store, --web and --redis-port always apply to the one here, and
     the hosts use the port of --bind too. Repeating the command starts only what is missing.
 
+    With --restart, it replaces the nodes of the HOSTs, or else those here and on all hosts of `up`, one after the other
+    while runs go on. They keep their options, folders and variables, and get the code that is installed now.
+
     With --slurm or --batch, it makes a pool instead, which starts batch jobs with one node each while tasks wait. The
     options of `node` then apply to these, and --name names the pool. Repeating the command changes the pool.
 
@@ -81,7 +88,15 @@ def up(
     from meshflow.machines.hosts import Request, planned_commands, start_hosts
     from meshflow.machines.local_node import local_options
 
-    if (pool := pool_request(ctx)) is not None:
+    pool = pool_request(ctx)
+    if restart:
+        if pool is not None or _words(ctx, given):
+            raise click.UsageError("--restart keeps the options of each node; to change them, use down and up")
+        if install and dry_run:
+            raise click.UsageError("--restart --dry-run shows the nodes as they are; leave out --install")
+        _restart(_load_config(mesh, key_file), Request(hosts, python=python, installs=install), is_dry=dry_run)
+        return
+    if pool is not None:
         if hosts or install:
             raise click.UsageError("a pool takes no HOST and no --install; words for the batch system go after --")
         typed = _words(ctx, given)
@@ -106,12 +121,32 @@ def up(
     local, nodes = start_hosts(config, request, hint)
     if local is not None and not local.is_new and here and here != local_options(config.settings.mesh.name):
         hint(f"warning: the node here keeps its options; to change them, first: meshflow stop {local.member.name}")
-    rows = {"here": _row(local.member, local.is_new)} if local else {}
+    rows = {"here": _row(local.member, _STATES[local.is_new])} if local else {}
     results = {
-        host: each if isinstance(each, MeshflowError) else _row(each.member, each.is_new)
+        host: each if isinstance(each, MeshflowError) else _row(each.member, _STATES[each.is_new])
         for host, each in nodes.items()
     }
     _report([*rows.items(), *results.items()])
+
+
+def _restart(config: "Config", request: "Request", *, is_dry: bool) -> None:
+    from contextlib import ExitStack
+
+    from meshflow.machines.restart import Restart
+    from meshflow.passwords import hide_passwords
+
+    with ExitStack() as opened:
+        restart = Restart(config, request, hint, opened)
+        turns, failed = restart.plan()
+        for problem in failed.values():
+            _print_error(problem)
+        for turn in turns if is_dry else ():
+            echo(f"{turn.host}  {hide_passwords(turn.command)}")
+        for turn, member in () if is_dry else restart.run(turns):
+            echo(f"{turn.host}  {_row(member, 'restarted')}  log {turn.launch['folder']}/node.log")
+    if not turns:
+        raise MeshflowError("no node was restarted")
+    click.get_current_context().exit(1 if failed else 0)
 
 
 @command("down")
@@ -143,22 +178,25 @@ def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
     _report(results)
 
 
-def _row(member: "Member", is_new: bool) -> str:
-    state = "started" if is_new else "running"
+def _row(member: "Member", state: str) -> str:
     return f"{state}  node {member.name}  {member.address}  slots {member.slots}  queues {','.join(member.queues)}"
 
 
 def _report(results: Iterable[tuple[str, str | MeshflowError]]) -> None:
     """Print a line for each host. If one has failed, the command ends with code 1."""
-    from meshflow.passwords import hide_passwords
-
     rows = sorted(results, key=lambda row: isinstance(row[1], MeshflowError))
     width = max((len(host) for host, result in rows if isinstance(result, str)), default=0)
     for host, result in rows:
         if isinstance(result, str):
             echo(f"{host:{width}}  {result}")
         else:
-            lines = "\n  ".join(filter(None, (hide_passwords(str(result)), result.hint)))
-            echo(click.style("error: ", fg="red") + lines, sys.stderr)
+            _print_error(result)
     if any(isinstance(result, MeshflowError) for _, result in rows):
         click.get_current_context().exit(1)
+
+
+def _print_error(problem: MeshflowError) -> None:
+    from meshflow.passwords import hide_passwords
+
+    lines = "\n  ".join(filter(None, (hide_passwords(str(problem)), problem.hint)))
+    echo(click.style("error: ", fg="red") + lines, sys.stderr)

@@ -532,7 +532,10 @@ class Mesh:
         raise StoreUnavailable(f"the node at '{self._address}' is there, but its store does not answer")
 
     def _update_members(self, status: NodeStatus) -> None:
-        self._members.update((member.id, member) for member in (*status.members, status.member))
+        # A node that has replaced another one at its address may never have heard of that one.
+        taken = {each.addresses for each in status.members if each.status <= Status.SUSPECT}
+        kept = {node: each for node, each in self._members.items() if each.addresses not in taken}
+        self._members = kept | {member.id: member for member in (*status.members, status.member)}
         self._upgrade_steps = upgrade_steps(status.members)
         self._names |= status.names | {member.id: member.name for member in self._members.values()}
 
