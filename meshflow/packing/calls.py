@@ -19,7 +19,7 @@ from hashlib import blake2b
 from types import TracebackType
 from typing import Any
 
-from meshflow.errors import MeshflowError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.interpreter import misfit, python_version
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.moved import stored_as
@@ -181,6 +181,25 @@ def folder_of(digest: str) -> bytes:
     return folder.encode(_ANY_BYTES) if host == _HOST else b""
 
 
+def remote_folder_of(digest: str) -> str:
+    """The folder in such a name if it is on another host; otherwise empty."""
+    host, _, folder = digest.partition("@")[2].partition(":")
+    return "" if host == _HOST else os.fsdecode(folder.encode(_ANY_BYTES))
+
+
+def call_in_folder(folder: str, function: Callable[..., object], /, *arguments: object, **keywords: object) -> object:
+    """A call with the option `here`.
+
+    Raises:
+        UsageError: this host lacks the folder.
+    """
+    try:
+        os.chdir(folder)
+    except OSError:
+        raise UsageError(f"the call has here=True, but host {_HOST} has no folder {folder}") from None
+    return function(*arguments, **keywords)
+
+
 def dump_arguments(
     arguments: tuple[object, ...],
     keywords: Mapping[str, object] | None = None,
@@ -255,7 +274,7 @@ class Callee:
         folder. `data` is the value of its `CodeData`."""
         self._pid = os.getpid()
         self._folder = folder
-        self._function: Callable[..., object] | None = None
+        self.function: Callable[..., object] | None = None
         self._problem: _Error = []
         self._program: ProgramContext | None = None
         self._settings: settings.PickledSettings = {}
@@ -265,12 +284,12 @@ class Callee:
             self._program = load_context(code)
             self._settings = call_settings.settings_in(code)
             self._prepare_process()
-            self._function = pickler.loads(code) if data is None else buffers.load(data)
+            self.function = pickler.loads(code) if data is None else buffers.load(data)
             module_values.apply_pending()
         except Terminated:
             raise
         except BaseException as exc:  # Also SystemExit, as in `_call`.
-            self._function, self._problem = None, _dump_error(exc, UNLOADABLE * misfit.cannot_load(exc))
+            self.function, self._problem = None, _dump_error(exc, UNLOADABLE * misfit.cannot_load(exc))
         self._streams = [*random_streams.code_streams]
 
     def _prepare_process(self) -> None:
@@ -295,7 +314,7 @@ class Callee:
         if self._folder:
             with suppress(OSError):
                 os.chdir(self._folder)
-        function = self._function
+        function = self.function
         if function is None:
             return [self._problem] * len(calls)
         try:

@@ -120,7 +120,7 @@ sys.stdout.buffer.write(b"--".join([dump_function(area)[1], *(dump_arguments((Sh
 def test_unpicklable_result_gives_pickle_failed(value: object) -> None:
     holder = [value]
     callee = Callee(dump_function(len)[1])
-    callee._function = lambda: holder[0]
+    callee.function = lambda: holder[0]
     ((is_result, error),) = load_results(callee.run([dump_arguments(())]))
     assert not is_result
     assert isinstance(error, PickleFailed)
@@ -151,7 +151,7 @@ def test_result_or_argument_that_fails_to_unpickle_fails_its_call(
     factory: Callable[[], object], kind: type[BaseException]
 ) -> None:
     callee = Callee(dump_function(lambda: None)[1])
-    callee._function = lambda *_: factory()
+    callee.function = lambda *_: factory()
     assert [type(error) for _, error in load_results(callee.run([dump_arguments(())]))] == [kind]
     data = pickle.dumps(((factory(),), None))
     assert [type(error) for _, error in load_results(callee.run([data]))] == [kind]
@@ -228,7 +228,7 @@ def raises(error: BaseException) -> Callable[[], Any]:
         raise error
 
     callee = Callee(dump_function(len)[1])
-    callee._function = work
+    callee.function = work
     return lambda: next(load_results(callee.run([dump_arguments(())])))[1]
 
 
@@ -361,7 +361,7 @@ def test_a_process_that_a_call_forked_makes_no_further_calls(
         clock.append(clock.pop() + 2 * FORK_S)
         return 1
 
-    callee._function = fork
+    callee.function = fork
     assert len(list(load_results(callee.run([dump_arguments(())] * 3)))) == 1
 
 
@@ -373,7 +373,7 @@ def test_corrupt_result_raises_on_load(damaged: object) -> None:
 
 def test_batch_stops_early_when_calls_exceed_time_limit(clock: list[float]) -> None:
     callee = Callee(dump_function(len)[1])
-    callee._function = lambda seconds: clock.append(clock.pop() + seconds)
+    callee.function = lambda seconds: clock.append(clock.pop() + seconds)
     assert len(callee.run([dump_arguments((MAX_S,))] * 5)) == 1
     assert len(callee.run([dump_arguments((MAX_S * 0.6,))] * 5)) == 2
     assert len(callee.run([dump_arguments((0.0,))] * 5)) == 5
@@ -383,7 +383,7 @@ def test_progress_cell_records_current_packet_and_call() -> None:
     cells = [0, 0]
     shown = []
     callee = Callee(dump_function(abs)[1])
-    callee._function = lambda: shown.append(divmod(cells[STARTED], 1 << BITS))
+    callee.function = lambda: shown.append(divmod(cells[STARTED], 1 << BITS))
     callee.run([dump_arguments(())] * 2, 7, cells)
     assert shown == [(7, 1), (7, 2)]
 
@@ -398,7 +398,7 @@ def test_results_are_published_while_later_calls_of_packet_run() -> None:
         seen.append([value if is_result else type(value) for is_result, value in results])
         return {"small": 1, "large": b"x" * LARGE_BYTES}[kind]
 
-    callee._function = work
+    callee.function = work
     for _ in range(2):  # What was shown of an earlier packet does not matter.
         seen.clear()
         calls = [dump_arguments((kind,)) for kind in ("small", "none", "large", "small")]
@@ -421,5 +421,5 @@ def test_halted_packet_starts_no_further_calls() -> None:
     callee = Callee(dump_function(abs)[1])
     assert len(callee.run([dump_arguments((1,))] * 3, 7, cells)) == 1, "the first, so that it makes headway"
     assert len(callee.run([dump_arguments((1,))] * 3, 8, cells)) == 3
-    callee._function = lambda: cells.__setitem__(HALT, 9)
+    callee.function = lambda: cells.__setitem__(HALT, 9)
     assert len(callee.run([dump_arguments(())] * 3, 9, cells)) == 1

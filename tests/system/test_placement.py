@@ -2,13 +2,16 @@
 
 import json
 import logging
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from meshflow.client.client import Client
-from tests.system.conftest import MakeMesh
+from tests.patience import PATIENCE_S
+from tests.system.conftest import FIRST, MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish
 
 pytestmark = pytest.mark.system
@@ -154,6 +157,33 @@ def test_the_flows_of_a_flow_of_flows_start_here(calm: RealMesh, client: Client,
     assert done.returncode == 0, done.stderr
     finish(run := client.run(done.stdout.strip()))
     assert [flow.result() for _, flow in run.flows()] == [[2, 4, 6]]
+
+
+CALLER = """\
+import sys
+from meshflow import Client
+
+def read(name):
+    with open(name) as file:
+        return file.read()
+
+with Client(connect=sys.argv[1]) as client:
+    print(client.submit(read, sys.argv[2]).result(), "absolute", file=sys.stderr)
+    print(client.options(here=True).submit(read, "gain.txt").result(), "here", file=sys.stderr)
+    print(*set(client.gather(client.map(read, ["gain.txt"] * 200))), "relative", file=sys.stderr)
+"""
+
+
+def test_calls_on_another_host_say_once_that_they_read_in_another_folder(pair: tuple[RealMesh, RealMesh]) -> None:
+    first, second = pair
+    second.write("gain.txt", "7")
+    command = [*first.prefix, sys.executable, first.write("caller.py", CALLER), FIRST, first.write("gain.txt", "2")]
+    done = subprocess.run(
+        command, cwd=first.work, env=first.environment, capture_output=True, text=True, timeout=PATIENCE_S
+    )
+    before, _, after = done.stderr.partition("2 here\n")
+    assert (before, "7 relative" in after) == ("2 absolute\n", True)
+    assert after.count(f"calls have used relative paths in {second.work} ") == 1
 
 
 BATCH = """\

@@ -27,6 +27,8 @@ class Topic(NamedTuple):
 
 
 FOLDER = Topic("tasks have used relative paths in ", "to start them in your folder, submit with --here (here=True)")
+CALL_FOLDER = Topic("calls have used relative paths in ", "to make them in your folder, use options(here=True)")
+"""Calls have no run. Their processes print the sentence, and the client leaves out the repetitions."""
 VERSIONS = Topic("kept results were made with ", "to make them again, add --remake (remake=True)")
 
 _TOPICS = (FOLDER, VERSIONS)
@@ -59,3 +61,13 @@ def sentences(reason: str) -> Iterator[str]:
     for topic, start in zip(_TOPICS, _STARTS, strict=True):
         if details := [note.removeprefix(start) for note in _notes(reason) if note.startswith(start)]:
             yield topic.sentence(details)
+
+
+def without_repetitions(output: str, told: dict[str, None]) -> str:
+    """The output of calls without the sentences that were `told`. The others are added to these."""
+    kept = []
+    for line in output.splitlines(keepends=True) if CALL_FOLDER.start in output else (output,):
+        kept += [] if line in told else [line]
+        if line.startswith(f"note: {CALL_FOLDER.start}"):
+            told[line] = None
+    return "".join(kept)

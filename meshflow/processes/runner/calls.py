@@ -20,6 +20,7 @@ from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_curr
 from meshflow.packing.references import ChainedArguments, load_references
 from meshflow.pickling.buffers import from_remainder, pack, unpack
 from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.records import State
 from meshflow.system import packet_queue
@@ -60,6 +61,7 @@ class Callees:
         self._max_leased_bytes = max_leased_bytes
         self._folder = folder_of(with_current_folder(""))
         """The initial working folder of calls, unless the function has another one."""
+        self._folder_check = CallCheck(os.fsdecode(self._folder))
         self._callees: dict[str, Callee] = {}
         self._leased: dict[str, int] = {}
         """The functions that only clients have sent, with the size of their code in bytes."""
@@ -97,7 +99,10 @@ class Callees:
         assert not isinstance(data, ChainedArguments)
         self._leased.pop(digest, None)
         max_bytes = job.max_inline_bytes or (_MAX_SENT_BYTES if job.is_fetched else 0)
-        *earlier, last = self._get(digest, code, data).run(calls, number, cells, max_bytes=max_bytes)
+        callee = self._get(digest, code, data)
+        self._folder_check.begin(digest, callee.function)
+        *earlier, last = callee.run(calls, number, cells, max_bytes=max_bytes)
+        self._folder_check.end()
         if not isinstance(last, bytes | MemoryFile) or not 0 < max_bytes < len(last):
             return Outcome(State.COMPLETED, "", pack_flat([*earlier, last]), None)
         file = write_memory_file([last]) if isinstance(last, bytes) else last

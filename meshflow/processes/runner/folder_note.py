@@ -1,14 +1,21 @@
-"""Tells the user of a run that a task has used relative paths in the folder of its node, and not in theirs."""
+"""Tells the user that a task or a call has used relative paths in the folder of its node, and not in theirs."""
 
 import os
+import posix
 import re
+import sys
 from collections.abc import Callable
 from contextlib import suppress
+from types import FrameType
+from typing import Any
 
 from meshflow.core.run import notes
 from meshflow.core.run.outcome import with_note
+from meshflow.dependencies import frames
+from meshflow.dependencies.literals import paths_in
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
+from meshflow.packing.calls import remote_folder_of
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import POSSIBLE, Kind, decode, may_have
@@ -20,6 +27,64 @@ from meshflow.protocol.structs import replace
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The first line of a failure for which a missing file may be the cause."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
+_PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
+
+
+def _both(folder: str, users: str) -> str:
+    lack = "" if os.path.isdir(users) else ", which that host lacks"
+    return f"{folder} (the folder of their node, not {users}{lack})"
+
+
+class CallCheck:
+    """Watches the calls of programs on other hosts. Unlike tasks, they have no record, so it listens by itself."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+        self._users = ""
+        """The folder of the program whose calls run; empty: there is nothing to tell."""
+        self._settled: set[str] = {""}
+        """The folders for which this process has no more to tell."""
+        self._functions: set[str] = set()
+
+    def begin(self, digest: str, function: object) -> None:
+        """Calls of this function begin."""
+        self._users = "" if (users := remote_folder_of(digest)) in self._settled else users
+        if not self._users or digest in self._functions:
+            return
+        if not self._functions:
+            sys.addaudithook(self._on_event)
+        self._functions.add(digest)
+        if os.path.realpath(users) == self._folder:
+            self._settle()
+        elif any(not os.path.isabs(path) and os.path.isfile(path) for path in paths_in([function], has_code=True)):
+            self._tell()
+
+    def end(self) -> None:
+        """They have ended."""
+        self._users = ""
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if self._users and (event in _PATH_EVENTS or event == "subprocess.Popen"):
+            with suppress(Exception):  # It would be raised in the call.
+                if _is_relative(event, arguments, sys._getframe(1)) and posix.getcwd() == self._folder:
+                    self._tell()
+
+    def _tell(self) -> None:
+        print(f"note: {notes.CALL_FOLDER.sentence([_both(self._folder, self._users)])}", file=sys.stderr)
+        self._settle()
+
+    def _settle(self) -> None:
+        self._settled.add(self._users)
+        self._users = ""
+
+
+def _is_relative(event: str, arguments: tuple[Any, ...], frame: FrameType) -> bool:
+    if event == "subprocess.Popen":
+        _, words, folder, _ = arguments
+        return folder is None and any(map(os.path.exists, _RELATIVE.findall(" ".join(map(os.fsdecode, words)))))
+    path = "." if arguments[0] is None else "/" if type(arguments[0]) is int else os.fsdecode(arguments[0])
+    is_below_descriptor = frames.module_of(frame) == "shutil" and event == "open" and not arguments[1]
+    return path[:1] not in "/:" and not is_below_descriptor and frames.is_observed(frame)
 
 
 class FolderCheck:
@@ -44,9 +109,7 @@ class FolderCheck:
         if not is_used and not any(self._is_only_in(users, word) for word in words):
             return outcome
         reason = with_note(outcome.reason, f"relative paths start at {self._folder}") if may_miss else outcome.reason
-        lack = "" if os.path.isdir(users) else ", which that host lacks"
-        detail = f"{self._folder} (the folder of their node, not {users}{lack})"
-        return replace(outcome, reason=reason + notes.FOLDER.note(detail))
+        return replace(outcome, reason=reason + notes.FOLDER.note(_both(self._folder, users)))
 
     def _leads_astray(self, path: str, users: str) -> bool:
         """Whether an absolute path may have been made from the current folder."""

@@ -31,7 +31,14 @@ from meshflow.errors import UsageError
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.models.job_needs import NeedOptions, RowNeeds, environment_name, split_needs
 from meshflow.models.workflow_function import WorkflowFunction
-from meshflow.packing.calls import PendingArguments, digest_of, dump_arguments, dump_function, with_current_folder
+from meshflow.packing.calls import (
+    PendingArguments,
+    call_in_folder,
+    digest_of,
+    dump_arguments,
+    dump_function,
+    with_current_folder,
+)
 from meshflow.packing.environments import BoundFunction, Environments, Setting
 from meshflow.packing.placeholders import extract_futures
 from meshflow.passwords import hide_passwords
@@ -48,6 +55,7 @@ from meshflow.session.connection.call_cache import KeyedCall, arguments_key, fun
 from meshflow.session.connection.call_results import settle
 from meshflow.session.connection.mesh import Mesh
 from meshflow.sources.program import ProgramCode, folder_of
+from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import call_settings
 
@@ -77,6 +85,8 @@ class CallOptions(Struct):
     """If the same code was already called with the same arguments, use the stored result and make no call."""
     remake: bool = False
     """With `cache`: make the call again if its stored result was made with other versions of packages or programs."""
+    here: bool = False
+    """On other hosts too, the call runs in the current folder of this program. It fails where this does not exist."""
     resources: tuple[tuple[str, Any], ...] = ()
     """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
     home: NodeId = NO_NODE
@@ -94,7 +104,7 @@ class CallOptions(Struct):
             raise UsageError(f"priority must be a whole number, not {self.priority!r}")
         if self.timeout_s is not None and not (isinstance(self.timeout_s, int | float) and self.timeout_s > 0):
             raise UsageError(f"timeout_s must be a number above 0, or None for no limit, not {self.timeout_s!r}")
-        for name in ("at_most_once", "cache", "remake"):
+        for name in ("at_most_once", "cache", "remake", "here"):
             if not isinstance(value := getattr(self, name), bool):
                 raise UsageError(f"{name} must be True or False, not {value!r}")
 
@@ -140,6 +150,7 @@ class Options(NeedOptions, total=False):
     at_most_once: bool
     cache: bool
     remake: bool
+    here: bool
 
 
 class PreparedFunction:
@@ -170,7 +181,11 @@ class PreparedFunction:
         """A trailer that a thread is still creating. Calls are sent only with it."""
         managed_count = manager_proxies.pickled_count
         thread, own_generators = call_settings.current(), list[object]()
-        bound = partial(BoundFunction, environment) if environment else lambda each: each
+
+        def bound(each: Callable[..., object]) -> Callable[..., object]:
+            each = partial(call_in_folder, current_folder(), each) if options.here else each
+            return BoundFunction(environment, each) if environment else each
+
         digest, self.code, self._data = dump_function(bound(function), thread.trailer + trailer, own_generators)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.
@@ -182,7 +197,7 @@ class PreparedFunction:
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
         """Those of the calls that wait for their arguments, by `id`."""
-        digest = with_current_folder(digest)
+        digest = digest if options.here else with_current_folder(digest)
         self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
         self._function = _function_record(digest, name, options, profile)

@@ -41,6 +41,7 @@ from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import plain_queue
+from meshflow.core.run import notes
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.models import job_needs
@@ -160,6 +161,7 @@ class ClientLoop:
         self._received: list[tuple[NodeId, Message]] = []
         """The messages from nodes in this turn."""
         self._decoder = ChunkDecoder()
+        self._told: dict[str, None] = {}
         self._wakeup = Wakeup()
         self._slot = TaskSlot()
         self._is_asleep = self._is_closing = self._has_ended = False
@@ -646,7 +648,7 @@ class ClientLoop:
         for chunk in caller.printed:
             stream = sys.stderr if chunk.stream == "stderr" else sys.stdout
             with suppress(Exception):  # The program may have replaced them by anything.
-                notebook.write(stream, self._decoder.text_of(chunk))
+                notebook.write(stream, notes.without_repetitions(self._decoder.text_of(chunk), self._told))
         caller.printed.clear()
         while caller.fits.notes:
             _LOG.warning("%s", caller.fits.notes.pop(0))
