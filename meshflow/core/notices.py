@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from meshflow.core.reasons import Node, Reason, Run, Task, of_queue, of_run, of_tasks
+from meshflow.core.run.notes import without_notes
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
@@ -62,7 +63,7 @@ def end_notice(
     run: RunId, workflow: str, state: str, reason: str, arguments: Mapping[str, object] | None = None
 ) -> Notice:
     """The notice that a run has ended."""
-    reason, redacted = hide_passwords(reason), _redact(arguments or {})
+    reason, redacted = hide_passwords(without_notes(reason)), _redact(arguments or {})
     text = _format_line(f"{workflow} {state}", redacted, reason.partition("\n")[0])
     return Notice(text, run, workflow, state, reason, arguments=redacted)
 

@@ -102,7 +102,11 @@ def test_tasks_that_do_not_depend_on_the_folder_say_nothing(calm: RealMesh, proj
     assert NOTE not in said
 
 
-@pytest.mark.parametrize("script", [of_function("open('only.txt')"), of_command("cat only.txt")], ids=["open", "cat"])
+@pytest.mark.parametrize(
+    "script",
+    [of_function("open('only.txt')"), of_command("cat only.txt"), of_command("cat nowhere.txt")],
+    ids=["open", "cat", "nowhere"],
+)
 def test_the_failure_for_a_missing_file_names_the_folder(calm: RealMesh, project: Path, script: str) -> None:
     said = submit(calm, project, script, "--wait")[1]
     assert f"(relative paths start at {calm.work})" in said

@@ -26,6 +26,8 @@ from meshflow.protocol.structs import replace
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The first line of a failure for which a missing file may be the cause."""
+_NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
+"""One that misses a file, and names no absolute path."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
 _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
 
@@ -106,7 +108,11 @@ class FolderCheck:
             return outcome
         is_used = uses - {POSSIBLE} or (uses and any(self._leads_astray(each.name, users) for each in found))
         words = _RELATIVE.findall(summary) if may_miss else ()
-        if not is_used and not any(self._is_only_in(users, word) for word in words):
+        if (
+            not is_used
+            and not _NO_RELATIVE_FILE.match(summary)
+            and not any(self._is_only_in(users, word) for word in words)
+        ):
             return outcome
         reason = with_note(outcome.reason, f"relative paths start at {self._folder}") if may_miss else outcome.reason
         return replace(outcome, reason=reason + notes.FOLDER.note(_both(self._folder, users)))
