@@ -44,6 +44,10 @@ class Installed(Struct, eq=False):
         modules = self.modules.union(filter(PathFinder.find_spec, others))
         return compare(software, python or sys.executable, self.versions, modules)
 
+    def has_all_of(self, other: "Installed") -> bool:
+        """Whether it has all packages of another Python, in the same versions."""
+        return other.versions.items() <= self.versions.items() and other.modules <= self.modules
+
 
 def installed() -> Installed:
     """What this process has now."""
@@ -61,8 +65,8 @@ def _installed(stamps: tuple[tuple[str, int], ...]) -> Installed:
         found, names = _listing(folder, changed_ns)
         versions |= {name: version for name, version, _ in found}
         metadata |= {name: os.path.join(folder, entry) for name, _, entry in found}
-        modules = modules.union(names)
-    digest = blake2b(repr((sorted(versions.items()), sorted(modules - {"__pycache__"}))).encode(), digest_size=8)
+        modules = modules.union(names) - {"__pycache__"}
+    digest = blake2b(repr((sorted(versions.items()), sorted(modules))).encode(), digest_size=8)
     return Installed(versions, metadata, modules, digest.hexdigest())
 
 

@@ -1,8 +1,12 @@
 """In a task process: whether a failure comes from the packages of this node, and how these differ."""
 
+import os
+import sys
+import time
+
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.installed_packages import installed
-from meshflow.protocol.profile import profile_of
+from meshflow.protocol.profile import ACTIVATED_PYTHON, profile_of
 
 node_name = ""
 """Empty: this is no task process."""
@@ -10,7 +14,12 @@ node_name = ""
 profile = b""
 """That of the running job."""
 
+began_at = 0.0
+"""When that job began, by `time.time`."""
+
 _MAX_CAUSES = 8
+
+_QUICK_S = 5.0
 
 
 def cannot_load(exc: BaseException) -> bool:
@@ -19,11 +28,16 @@ def cannot_load(exc: BaseException) -> bool:
 
 
 def misses_package(exc: BaseException) -> bool:
-    """Whether running code has failed to import from a package that its submitter has, and this node does not."""
+    """Whether running code has failed at an import that may work elsewhere: from a package that its submitter has in
+    another version, or quickly, in a Python that is not like the submitter's. A misspelled import must not repeat hours
+    of work on each node."""
     software, error = profile_of(profile).software, _import_error(exc)
-    module = (error.name or "").partition(".")[0] if error else ""
-    packages = [each for each in software.packages if each.module == module] if software and module else []
-    return any(installed().versions.get(each.name) != each.version for each in packages)
+    if software is None or error is None or software.digest == (here := installed()).digest:
+        return False
+    packages = [
+        each for each in software.packages if each.module and each.module == (error.name or "").partition(".")[0]
+    ]
+    return time.time() < began_at + _QUICK_S or any(here.versions.get(each.name) != each.version for each in packages)
 
 
 def _import_error(exc: BaseException | None) -> ImportError | None:
@@ -38,6 +52,11 @@ def is_in_environment(digest: str) -> bool:
     """Whether the running job has the declared environment with this digest."""
     environment = profile_of(profile).environment
     return environment is not None and environment.digest == digest
+
+
+def python_for_programs() -> str:
+    """The Python that has the packages of the running job. The variable is read unobserved."""
+    return os.fsdecode(os.environ._data.get(ACTIVATED_PYTHON.encode(), b"")) or sys.executable  # type: ignore[attr-defined]
 
 
 def place() -> str:

@@ -6,11 +6,11 @@ same time.
 
 import os
 import shutil
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from meshflow.interpreter.misfit import python_for_programs
 from meshflow.sources import importer
 from meshflow.system.process_group import Sink, StopSignal, running
 
@@ -59,7 +59,7 @@ class Session:
         """Run it in the environment of this node. Returns the exit code of `kernel_session`; raises as
         `ProcessGroup.wait`."""
         # -P: Python must not import modules from the folder of the program.
-        program = (sys.executable, "-P", str(_PROGRAM), *self._arguments(str))
+        program = (python_for_programs(), "-P", str(_PROGRAM), *self._arguments(str))
         python_path = {} if importer.active is None else {"PYTHONPATH": importer.active.python_path}
         env = {**os.environ, **python_path, **self.env}
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:

@@ -14,7 +14,7 @@ from meshflow.models.job_needs import HERE, NODE, OfWorkflow, environment_name
 from meshflow.models.task import BaseTask
 from meshflow.protocol.environment import Environment
 from meshflow.protocol.profile import Profile
-from meshflow.protocol.software import PYTHON_PACKAGE, Role
+from meshflow.protocol.software import PYTHON_PACKAGE
 from meshflow.protocol.structs import replace
 
 
@@ -24,7 +24,7 @@ class Setting(NamedTuple):
     environment: Environment | None = None
     runs_functions: bool = False
     is_command: bool = False
-    """Whether it runs no code of the user."""
+    """Whether it runs no code of the user, so that any node will do."""
     is_anywhere: bool = False
 
     @property
@@ -42,10 +42,7 @@ class Setting(NamedTuple):
             return replace(profile, software=None)
         if not self.is_command:
             return profile
-        packages = tuple(
-            each._replace(role=Role.UNUSED) if each.name != PYTHON_PACKAGE else each
-            for each in profile.software.packages
-        )
+        packages = tuple(each for each in profile.software.packages if each.name == PYTHON_PACKAGE)
         return replace(profile, software=replace(profile.software, packages=packages))
 
 

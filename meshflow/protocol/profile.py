@@ -17,7 +17,7 @@ MAX_BYTES = 16 * 1024
 """Each job contains the profile, so larger imports and variables are not sent."""
 
 ACTIVATED_PYTHON = "MESHFLOW_TASK_PYTHON"
-"""The variable that names the Python of a task's declared environment, if this has one."""
+"""The variable that names the Python for the programs of a task, if this is not that of its process."""
 
 ACTIVATED = "MESHFLOW_TASK_ACTIVATED"
 """The variable that names those which the activation of this environment has set."""
@@ -33,9 +33,11 @@ class Interpreter(NamedTuple):
     python: str = ""
     """Empty: that of the node."""
     folders: tuple[str, ...] = ()
-    """Where it searches for packages."""
-    links: str = ""
-    """The folder for the packages that it borrows (`processes/runner/other_python.py`)."""
+    """Where it searches for packages; empty: it is that of a declared environment."""
+    lent: tuple[str, ...] = ()
+    """The folders of the node in which the user's code finds further packages."""
+    folder: str = ""
+    """For the files that it needs (`processes/runner/other_python.py`)."""
     prelude: str = ""
     """With this, it finds the MeshFlow of the node (`system/pinned_code.py`)."""
 

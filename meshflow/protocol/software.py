@@ -33,8 +33,6 @@ class Role(IntEnum):
     """The user's files import it, so the code may, or its values may be of its classes."""
     INDIRECT = 2
     """One of the others requires it."""
-    UNUSED = 3
-    """The work is a command, which may only get values of its classes. It only decides between two Pythons."""
 
 
 class Package(NamedTuple):
@@ -81,8 +79,6 @@ class Fit(Struct):
     pins: tuple[str, ...] = ()
     """The requirements that would mend it."""
     python: str = ""
-    doubt_count: int = 0
-    """The number of further differences, which may not matter."""
 
 
 class AskFit(Struct, tag=52):
@@ -106,15 +102,12 @@ class FitAnswer(Struct, tag=53):
 def compare(software: Software, python: str, versions: Mapping[str, str], modules: Container[str]) -> Fit:
     """How well a `python` fits that has these top-level modules, and these versions of distributions."""
     found: list[tuple[Grade, str, Package]] = []
-    doubt_count = 0
     for package in software.packages:
         name, wanted = package.name.replace("_", "-"), package.version
         version = versions.get(package.name, "" if package.module in modules else None)
         if version is None and package.role is Role.NEEDED:
             found.append((Grade.LACKING, f"no {name}", package))
-        elif version is None or package.role is Role.UNUSED:
-            doubt_count += version != wanted
-        elif wanted and version != wanted:
+        elif version is not None and wanted and version != wanted:
             is_near = not version or package.role is Role.INDIRECT or _minor(version) == _minor(wanted)
             text = f"{name} {version or 'of an unknown version'} instead of {wanted}"
             found.append((Grade.NEAR if is_near else Grade.OTHER, text, package))
@@ -122,7 +115,7 @@ def compare(software: Software, python: str, versions: Mapping[str, str], module
     texts = [text for _, text, _ in found[:_MAX_NAMED]]
     texts += [f"{len(found) - _MAX_NAMED} more differences"] if len(found) > _MAX_NAMED else []
     pins = tuple(_pin(package) for grade, _, package in found if grade >= Grade.OTHER)
-    return Fit(found[0][0] if found else Grade.SAME, ", ".join(texts), pins, python, doubt_count)
+    return Fit(found[0][0] if found else Grade.SAME, ", ".join(texts), pins, python)
 
 
 def _minor(version: str) -> list[str]:

@@ -16,8 +16,9 @@ from typing import Unpack
 from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
+from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import pinned_variables
-from meshflow.protocol.profile import ACTIVATED, ACTIVATED_PYTHON
+from meshflow.protocol.profile import ACTIVATED
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running, shell_text
 from meshflow.tasks.command_step import Command, CommandStep, Execute
@@ -87,8 +88,7 @@ class ShellTask(CommandStep):
         command runs, because nodes differ."""
         home = os.environ._data.get(b"JAVA_HOME")  # type: ignore[attr-defined]  # Unobserved.
         java = os.path.join(os.fsdecode(home), "bin", "java") if home else "java"
-        python = _variables_of_node((ACTIVATED_PYTHON,)).get(ACTIVATED_PYTHON, sys.executable)
-        return {"python": python, "java": java, **super()._vars}
+        return {"python": python_for_programs(), "java": java, **super()._vars}
 
     @property
     def node_variables(self) -> list[str]:

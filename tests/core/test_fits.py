@@ -25,7 +25,6 @@ OTHER, LACKING = Fit(Grade.OTHER, "gauge 3.1 instead of 2.2"), Fit(Grade.LACKING
         (Role.POSSIBLE, "3.0", Grade.OTHER),
         (Role.POSSIBLE, None, Grade.SAME),
         (Role.INDIRECT, "3.0", Grade.NEAR),
-        (Role.UNUSED, "3.0", Grade.SAME),
     ],
 )
 def test_grade_follows_from_the_role_and_the_version(role, version, grade) -> None:

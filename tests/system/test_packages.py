@@ -86,12 +86,46 @@ def test_one_node_serves_projects_with_other_versions(mesh: RealMesh) -> None:
     assert run(mesh, second, only_at_node, "tasks") == (["2.2.7"], "")
 
 
-def test_node_that_fits_uses_its_own_python(mesh: RealMesh) -> None:
-    start(mesh, node={"gauge": "2.2.7", "unused": "1.0"})
+def test_node_that_has_all_packages_uses_its_own_python(mesh: RealMesh) -> None:
+    start(mesh, node={"gauge": "2.2.7", "further": "1.0"})
     program = AT_TOP.replace("gauge.__version__", "[gauge, sys.prefix][1]")
     for way in WAYS:
-        found = run(mesh, python_with(mesh.folder / way, gauge="2.2.7", unused="2.0"), program, way)
+        found = run(mesh, python_with(mesh.folder / way, gauge="2.2.7"), program, way)
         assert found == ([str(mesh.folder / "node")], "")
+
+
+UNSEEN = """
+import importlib, json, meshflow
+from meshflow.tasks import ShellTask
+
+@meshflow.task
+def load():
+    table = importlib.import_module("tab" + "le")
+    found = [table.__version__, table.has_arrow()]
+    import arrow, importlib.metadata as metadata
+    return [*found, metadata.version("arrow")]
+
+show = ShellTask("show", "$python -c 'import arrow, table; table.main()'", arg="text")
+
+@meshflow.workflow
+def unseen():
+    return load(), show()["text"]
+
+print(json.dumps(meshflow.Client().submit(unseen).result()))
+"""
+
+
+def test_packages_that_no_file_names_are_the_submitters_too(mesh: RealMesh) -> None:
+    """A package of the node is there for the user's code, but not for a library that would take it up."""
+    code = "from importlib.util import find_spec\ndef has_arrow(): return bool(find_spec('arrow'))"
+    start(mesh, node={"table": f"3.0 {code}", "arrow": "1.0"})
+    assert run(mesh, python_with(mesh.folder / "own", table=f"2.0 {code}"), UNSEEN)[0] == [["2.0", False, "1.0"], "2.0"]
+
+
+def test_import_that_only_some_nodes_have_is_handed_back(mesh: RealMesh) -> None:
+    start(mesh, bare={"other": "1.0"}, full={"gauge": "2.2.7"})
+    for way in WAYS:
+        assert run(mesh, sys.executable, INSIDE, way)[0] == ["2.2.7"]
 
 
 def test_program_without_a_file_may_import_later(mesh: RealMesh) -> None:

@@ -1,22 +1,30 @@
 """Turns a new fork server into one of another Python (`protocol/profile.py`), with the MeshFlow of its node.
 
-A declared environment need not have the packages that MeshFlow uses itself. It borrows those that it lacks from the
-node, by links in a folder that the programs of its tasks search too.
+The submitter's Python *borrows* what the user's code imports, and only the node has. Its own packages see none of this,
+or pandas would take up the node's pyarrow. A declared environment borrows only what MeshFlow itself needs, by links in
+a folder that the programs of its tasks search too.
 """
 
 import json
 import os
+import shlex
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
-from importlib.machinery import PathFinder
-from typing import TYPE_CHECKING, NoReturn
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from meshflow.interpreter.loaded_modules import INSTALLED
 
 if TYPE_CHECKING:  # The other Python may not have its packages yet.
     from meshflow.protocol.profile import Interpreter
 
-_BORROWED = ("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "fsspec", "s3fs", "paramiko", "redis")
+_LINKED = ("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "fsspec", "s3fs", "paramiko", "redis")
+
+_IMPORTERS = ("importlib", "_frozen_importlib", "meshflow.interpreter.", "meshflow.dependencies.", "meshflow.sources.")
+"""Their frames stand between an import and its finders."""
 
 _START = """\
 import gc
@@ -32,8 +40,8 @@ def enter(interpreter: "Interpreter", node_name: str, filenos: tuple[int, int]) 
     """Replace this process. `filenos` are the control socket and the `Imports`."""
     from meshflow.interpreter.installed_packages import files_of
 
-    borrowed = {"meshflow": sys.modules["meshflow"].__path__[0], **files_of(_BORROWED)} if interpreter.links else {}
-    setup = [node_name, filenos, interpreter.folders, interpreter.links, borrowed]
+    linked = {} if interpreter.folders else {"meshflow": sys.modules["meshflow"].__path__[0], **files_of(_LINKED)}
+    setup = [node_name, filenos, interpreter.folders, interpreter.lent, interpreter.folder, linked]
     for fileno in filenos:
         os.set_inheritable(fileno, True)
     try:
@@ -45,17 +53,65 @@ def enter(interpreter: "Interpreter", node_name: str, filenos: tuple[int, int]) 
 
 def prepare() -> tuple[int, int, str]:
     """In the other Python: set its module path. Returns the arguments of `fork_server.main`."""
-    node_name, filenos, folders, links, borrowed = json.loads(sys.argv[1])
+    node_name, filenos, folders, lent, folder, linked = json.loads(sys.argv[1])
     for fileno in filenos:
         os.set_inheritable(fileno, False)
     own = [entry for entry in sys.path if entry.endswith(INSTALLED)]
     sys.path[:] = dict.fromkeys([*(entry for entry in sys.path if entry not in own), *folders, *own])
-    if links:
-        os.makedirs(links, exist_ok=True)
-        for name, target in borrowed.items():
-            if PathFinder.find_spec(name) is None:
-                with suppress(FileExistsError):
-                    os.symlink(target, os.path.join(links, os.path.basename(target)))
+    if lent:
+        sys.meta_path.append(_Lender(lent, folders))
+    try:
+        _link(linked, os.path.join(folder, INSTALLED[0]))
+        _write_command([*folders, *lent] if lent else [], os.path.join(folder, "python"))
+    except OSError as problem:
+        print(f"programs on {sys.executable} can borrow no packages: {problem}", file=sys.stderr, flush=True)
+    return filenos[0], filenos[1], node_name
+
+
+def _link(linked: dict[str, str], links: str) -> None:
+    for name, target in linked.items():
+        if PathFinder.find_spec(name) is None:
+            os.makedirs(links, exist_ok=True)
+            with suppress(FileExistsError):
+                os.symlink(target, os.path.join(links, os.path.basename(target)))
+    if linked and os.path.isdir(links):
         sys.path.append(links)
         os.environ["PYTHONPATH"] = links
-    return filenos[0], filenos[1], node_name
+
+
+def _write_command(folders: list[str], path: str) -> None:
+    """Give `$python` and notebooks a Python that searches all these folders."""
+    if folders:
+        from meshflow.protocol.profile import ACTIVATED_PYTHON
+        from meshflow.system.durable_files import replace_file
+
+        search = f'"${{PYTHONPATH:+$PYTHONPATH:}}"{shlex.quote(os.pathsep.join(folders))}'
+        if not os.access(path, os.X_OK):
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            replace_file(
+                Path(path), f'#!/bin/sh\nPYTHONPATH={search} exec {shlex.quote(sys.executable)} "$@"\n'.encode()
+            )
+            os.chmod(path, 0o700)
+        os.environ[ACTIVATED_PYTHON] = path
+
+
+class _Lender:
+    """Finds modules in the `lent` folders, unless a package in the `own` ones asks for them."""
+
+    def __init__(self, lent: list[str], own: list[str]) -> None:
+        self._lent, self._own = lent, tuple(os.path.join(folder, "") for folder in own)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, self._lent) if path is None and self._may_borrow() else None
+
+    def find_distributions(self, context: Any) -> Iterable[object]:
+        """Only by name, because a package may ask for its own version."""
+        if not context.name or not self._may_borrow():
+            return ()
+        return PathFinder.find_distributions(type(context)(name=context.name, path=self._lent))
+
+    def _may_borrow(self) -> bool:
+        frame: FrameType | None = sys._getframe(2)
+        while frame is not None and str(frame.f_globals.get("__name__")).startswith(_IMPORTERS):
+            frame = frame.f_back
+        return frame is None or not frame.f_code.co_filename.startswith(self._own)

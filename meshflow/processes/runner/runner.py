@@ -229,7 +229,7 @@ class TaskRunner:
             if not self._accept(frame):
                 self._link.refuse(frame.number)
                 continue
-            self._meter = Meter()
+            self._meter, misfit.began_at = Meter(), time.time()
             self._import_log.profile = misfit.profile = frame.job.profile
             is_last = self._run_job(frame.number, frame.job, files)
             del files  # Release large values before the next job.

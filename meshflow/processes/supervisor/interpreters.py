@@ -1,5 +1,7 @@
-"""Chooses the Python for the jobs with some profile: that of their declared environment, which is made if necessary;
-else the node's own; or the submitter's, if this host has it, and it fits better.
+"""Chooses the Python for the jobs with some profile: that of their declared environment, which is made if necessary.
+
+Else it is the submitter's, if this host has it, unless the node's own has all its packages in the same versions. Nobody
+knows all that work will import: pandas loads `openpyxl` when it needs it, and a notebook has its own imports.
 
 Other Pythons are looked at, and environments are made, by child processes, because their disks may hang.
 """
@@ -34,6 +36,9 @@ _VALID_S = 5.0
 
 _KNOWN_S = 60.0
 """The time for which the packages of another Python, and the failure of a build within a run, are remembered."""
+
+_SAME_S = 900.0
+"""The same time for a Python that is as its submitter says, who would say something else after a change."""
 
 _PROBE_S = 30.0
 _MAX_KEPT = 256
@@ -115,20 +120,20 @@ class Interpreters:
     # --- the submitter's Python ---
 
     def _closest(self, key: tuple[RunId, bytes], software: Software) -> Choice | None:
-        own = installed().fit(software)
         is_own = software.python == sys.executable and software.folders == tuple(package_folders())
-        if is_own or not (own.grade or own.doubt_count):
-            return Choice(None, own)
+        if is_own or software.digest == installed().digest:
+            return Choice(None, installed().fit(software))
         place = software.python, software.folders, software.digest
         if (known := self._probed.get(place)) is not None and self._loop.time() < known[1]:
-            return _better(software, own, known[0])
+            return _better(software, known[0])
 
         def probed(output: bytes, problem: str) -> None:
             found = None
             with suppress(msgspec.MsgspecError):
                 found = None if problem else msgspec.json.decode(output, type=Installed)
-            _remember(self._probed, place, (found, self._loop.time() + _KNOWN_S))
-            self._finish(key, _better(software, own, found))
+            known_s = _SAME_S if found and found.digest == software.digest else _KNOWN_S
+            _remember(self._probed, place, (found, self._loop.time() + known_s))
+            self._finish(key, _better(software, found))
 
         pinned_code.pin()
         command = [software.python, "-P", "-c", pinned_code.prelude + _PROBE, *software.folders]
@@ -230,26 +235,33 @@ def _variables_of(software: Software) -> dict[str, str]:
     return {"PYTHONPATH": os.pathsep.join(targets), "PYTHONHOME": ""}
 
 
-def _better(software: Software, own: Fit, theirs: Installed | None) -> Choice:
-    fit = own if theirs is None else theirs.fit(software, software.python)
-    if theirs is None or (own.grade, own.doubt_count) <= (fit.grade, fit.doubt_count):
-        return Choice(None, own)
-    # A task may import what only the node has.
-    last = [*map(os.path.abspath, sys.path)] if theirs.versions.get(PYTHON_PACKAGE) == PYTHON else []
-    last = [folder for folder in last if not is_standard(folder)]
+def _better(software: Software, theirs: Installed | None) -> Choice:
+    own = installed()
+    own_fit = own.fit(software)
+    if theirs is None or own.has_all_of(theirs):
+        return Choice(None, own_fit)
+    fit = theirs.fit(software, software.python)
+    if theirs.digest != software.digest and own_fit.grade <= fit.grade:  # This host has another one at that path.
+        return Choice(None, own_fit)
+    lent = [*map(os.path.abspath, sys.path)] if theirs.versions.get(PYTHON_PACKAGE) == PYTHON else []
+    lent = [folder for folder in lent if not is_standard(folder) and folder not in software.folders]
+    paths = software.python, software.folders, tuple(lent)
     variables = tuple(_variables_of(software).items())
-    folders = (*software.folders, *last)
-    return Choice(Interpreter(theirs.digest, variables, software.python, folders, "", pinned_code.prelude), fit)
+    return Choice(Interpreter(theirs.digest, variables, *paths, _folder_for(paths), pinned_code.prelude), fit)
 
 
 def _activated(built: "Built", runs_functions: bool) -> Interpreter:
-    from meshflow.environments import places, upkeep
-
     all_variables = built.activated(os.environ)
     variables = {name: all_variables[name] for name in built.variables}
     variables |= {ACTIVATED: " ".join(variables), ACTIVATED_PYTHON: built.python}
     if not runs_functions:
         return Interpreter(built.prefix, tuple(variables.items()))
     variables |= {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
-    links = upkeep.local_folder().ready() / places.digest_of(built.prefix, sys.prefix, __file__) / INSTALLED[0]
-    return Interpreter(built.prefix, tuple(variables.items()), built.python, (), str(links), pinned_code.prelude)
+    folder = _folder_for((built.prefix, sys.prefix, __file__))
+    return Interpreter(built.prefix, tuple(variables.items()), built.python, (), (), folder, pinned_code.prelude)
+
+
+def _folder_for(subject: object) -> str:
+    from meshflow.environments import places
+
+    return str(places.cache_folder() / "pythons" / places.digest_of(subject))
