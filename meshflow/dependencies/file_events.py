@@ -224,7 +224,8 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():
             recording.events += current
-        else:  # It may be about to write one.
+        else:  # It may be about to write one, and a pattern may match in another folder.
+            recording.events += _current_folder(POSSIBLE) if referenced.patterns else ()
             recording.conditions.append((is_used, current[0]))
     if commands.has_python(referenced):
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
@@ -234,7 +235,8 @@ def _has_relative_paths(referenced: commands.CommandPaths, words: Sequence[str],
     """Whether a command names something that exists, and that it would not name in another folder."""
     named = filter(dependency_name, (*referenced.paths, *referenced.code, *referenced.logs))
     found = {
-        *referenced.patterns,
+        # Scripts are full of what looks like a pattern, such as `sys.argv[0]`.
+        *(each for each in referenced.patterns if os.path.basename(each) in " ".join(words) or any(glob.iglob(each))),
         *(path for path in named if path not in referenced.absolute and states.status_of(path)),
     }
     return bool(found and found.difference(*commands.parse_command(words, _NOWHERE, environment)))

@@ -33,6 +33,9 @@ from meshflow.system.durable_files import replace_file
 
 Log = Callable[[str], None]
 
+_ISOLATION = {"PYTHONNOUSERSITE": "1", "R_LIBS_USER": "NULL"}
+"""Otherwise conda's Python and R prefer the packages in the user's home to the locked ones."""
+
 
 class Built(Struct):
     """An environment that exists on this host."""
@@ -147,7 +150,7 @@ def _build(environment: Environment, folder: Path, log: Log) -> Built:
     if problem := python_problem(prefix, environment.python):
         raise UsageError(problem)
     python = prefix / "bin" / "python"
-    variables = activation(prefix, dict(environment.variables))
+    variables = activation(prefix, ({} if environment.kind == FOLDER else _ISOLATION) | dict(environment.variables))
     return Built(environment.name, str(prefix), str(python) if python.exists() else "", variables)
 
 

@@ -129,7 +129,7 @@ def _digest(python: str, options: list[str], conda: list[str], pip: list[str]) -
     beginnings = tuple(_spelled(f"{each}-") for each in pip)
     for folder in (files.local_path(each.partition(" ")[2]) for each in options if " file:" in each):
         local += sorted(path for path in folder.glob("*") if _spelled(path.name).startswith(beginnings))
-    remote = [re.sub("file:.*", "", each) for each in (*options, *pip)]
+    remote = [each if "index-url" in each else re.sub(" file:.*", " ", each) for each in (*options, *pip)]
     return digest_of(
         PLATFORM, python, sorted(each.rpartition("/")[2] for each in conda), remote, [*map(_end_of, local)]
     )

@@ -118,7 +118,7 @@ class Fingerprints:
         return self._describer.digest((self._salt, type(task), parts))[:_DIGITS] + lists, ingredients
 
     def _environment(self, task: Task) -> dict[str, str]:
-        return {"its environment": digest} if (digest := self._environment_of(task)) else {}
+        return {"its declared environment": digest} if (digest := self._environment_of(task)) else {}
 
     def _ingredients(self, task: Task, content: Mapping[str, object]) -> Ingredients:
         found = {name: digest.encode() for name, digest in (self._context | self._environment(task)).items()}

@@ -16,6 +16,7 @@ from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.protocol.software import PYTHON_PACKAGE, Fit, Package, Role, Software, compare
 from meshflow.protocol.structs import Struct
+from meshflow.system.file_stamps import Stamp, stamp
 
 _METADATA = re.compile(r"([^-]+)(?:-(\d[^-]*))?.*\.(?:dist|egg)-info")
 _REQUIREMENT = re.compile(r"^Requires-Dist: *([\w.-]+)(?!.*\bextra\b)", re.MULTILINE)
@@ -35,6 +36,8 @@ class Installed(Struct, eq=False):
     modules: frozenset[str]
     """The names of the top-level modules."""
     digest: str
+    stamps: tuple[Stamp, ...]
+    """Those of the folders."""
 
     def fit(self, software: Software, python: str = "") -> Fit:
         """How well it suits work, if these are the folders of that Python; empty: of this one."""
@@ -51,15 +54,11 @@ class Installed(Struct, eq=False):
 
 def installed() -> Installed:
     """What this process has now."""
-    stamps = []
-    for folder in package_folders():
-        with suppress(OSError):
-            stamps.append((folder, os.stat(folder).st_mtime_ns))
-    return _installed(tuple(stamps))
+    return _installed(tuple(map(stamp, package_folders())))
 
 
 @lru_cache(maxsize=4)
-def _installed(stamps: tuple[tuple[str, int], ...]) -> Installed:
+def _installed(stamps: tuple[Stamp, ...]) -> Installed:
     versions, metadata, modules = {PYTHON_PACKAGE: PYTHON}, dict[str, str](), frozenset[str]()
     for folder, changed_ns in reversed(stamps):
         found, names = _listing(folder, changed_ns)
@@ -67,7 +66,7 @@ def _installed(stamps: tuple[tuple[str, int], ...]) -> Installed:
         metadata |= {name: os.path.join(folder, entry) for name, _, entry in found}
         modules = modules.union(names) - {"__pycache__"}
     digest = blake2b(repr((sorted(versions.items()), sorted(modules))).encode(), digest_size=8)
-    return Installed(versions, metadata, modules, digest.hexdigest())
+    return Installed(versions, metadata, modules, digest.hexdigest(), stamps)
 
 
 @lru_cache(maxsize=64)

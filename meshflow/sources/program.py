@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
+from meshflow.interpreter.installed_packages import installed
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of
 from meshflow.interpreter.process_environment import ProcessEnvironment, changed_variables, environment
 from meshflow.pickling import pickler
@@ -34,6 +35,9 @@ from meshflow.sources.state import module_values, settings, unsent
 from meshflow.sources.state.changed_values import ProgramValues
 
 MAIN = "__main__"
+
+_PACKAGES_S = 0.1
+"""The pause between two looks at the installed packages. Installing one takes longer."""
 
 _CHECK_INTERVAL_S = 1.0
 """Seconds between two checks of the files, for programs that call functions thousands of times."""
@@ -273,7 +277,7 @@ class ProgramCode:
         self._profile: Profile | None = None
         self._foreign: set[str] = set()
         """The installed packages that its own modules import."""
-        self._sent_count = 0
+        self._sent_count, self._profile_until = 0, 0.0
         self._variables = b""
         """The trailer for installed functions."""
         self._environment: dict[bytes, bytes] = {}
@@ -301,8 +305,11 @@ class ProgramCode:
                 call_profile = replace(call_profile, folder=os.getcwdb())
             self._profile = call_profile
         sent = pickler.referenced_modules, pickler.sent_modules, pickler.referenced_names, self._foreign
-        if (count := sum(map(len, sent))) != self._sent_count:
-            self._sent_count, self._profile = count, profiling.with_packages(self._profile, set[str]().union(*sent))
+        count, now = sum(map(len, sent)), time.monotonic()
+        if count != self._sent_count or now > self._profile_until:
+            state, self._profile_until = (count, installed().digest), now + _PACKAGES_S
+            if state != (self._sent_count, self._profile.software and self._profile.software.digest):
+                self._sent_count, self._profile = count, profiling.with_packages(self._profile, set[str]().union(*sent))
         return self._profile
 
     def cached_trailer(self, function: object) -> bytes | None:

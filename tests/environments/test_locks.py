@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.environments import solver
+from meshflow.environments import locks, solver
 from meshflow.environments.locks import LOCK_ENDING, lock
 from meshflow.errors import UsageError
 from meshflow.interpreter.python_version import PYTHON
@@ -205,3 +205,8 @@ def test_conda_files(project: Path) -> None:
         locked(project, "e.yml")
     with pytest.raises(UsageError, match=f"asks for Python 2.7, but functions need Python {PYTHON}"):
         locked(project, "e.yml", functions=True)
+
+
+def test_commit_of_a_repository_counts() -> None:
+    pins = [f"gauge @ git+file:///{place}@{commit}" for place, commit in (("a", "1"), ("a", "2"), ("b", "1"))]
+    assert len({locks._digest("3.11", [], [], [pin]) for pin in pins}) == 3

@@ -140,6 +140,35 @@ def test_program_without_a_file_may_import_later(mesh: RealMesh) -> None:
     assert (done.stdout, done.stderr) == ("2.2.7\n", "")
 
 
+UPGRADE = """
+import json, pathlib, shutil, sys, time, meshflow
+def version():
+    import gauge
+    return gauge.__version__
+@meshflow.workflow
+def flow():
+    return meshflow.task(version)()
+client, site = meshflow.Client(), next(pathlib.Path(sys.prefix).glob("lib/*/site-packages"))
+found = [client.submit(version).result(), client.submit(flow).result()]
+from meshflow.client.resolver import find_and_pack
+earlier = find_and_pack(client, flow, None)
+(site / "gauge-2.0.dist-info").rename(site / "gauge-3.0.dist-info")
+(site / "gauge.py").write_text("__version__ = '3.0'")
+time.sleep(0.2)
+print(json.dumps([*found, client.submit(version).result(), client.submit_packed(earlier).result()]))
+"""
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_package_that_is_upgraded_meanwhile_is_noticed(mesh: RealMesh, is_shared: bool) -> None:
+    """Calls follow the upgrade. A run from before it cannot have its version, and says so."""
+    start(mesh, node={"gauge": "2.0" if is_shared else "1.0"})
+    own = str(mesh.folder / "node/bin/python") if is_shared else python_with(mesh.folder / "own", gauge="2.0")
+    found, said = run(mesh, own, UPGRADE)
+    assert found == ["2.0", "2.0", "3.0", "3.0" if is_shared else "1.0"]
+    assert f"has gauge {found[-1]} instead of 2.0" in said + mesh.cli("explain").stdout
+
+
 @pytest.mark.parametrize("way", WAYS)
 def test_work_avoids_nodes_that_differ_and_says_so_once(mesh: RealMesh, way: str) -> None:
     start(mesh, bare={}, newer={"gauge": "3.1.4"}, same={"gauge": "2.2.7"})
@@ -274,6 +303,26 @@ def test_tasks_and_steps_of_one_run_have_their_own_environments(project: RealMes
     assert sorted((project.work / "calls").read_text().split()) == ["1.0", "2.0", "3.0"], "cached by their packages"
 
 
+def test_step_with_files_runs_again_in_another_environment(project: RealMesh) -> None:
+    imports = "from meshflow import *\nfrom meshflow.tasks import *\nfrom meshflow.volumes import Volume\n"
+    step = "ShellTask('a', 'gauge > $out', outputs={'out': 'version.txt'})"
+    options = f"cache=True, volume=Volume('v', {str(project.work)!r})"
+    project.write("flow.py", f"{imports}@workflow({options})\ndef flow(): {step}()")
+    for name, version in (("old", "1.0\n"), ("new", "2.0\n")):
+        assert project.cli("submit", "flow.py", "--environment", f"{name}.txt", "--wait").returncode == 0
+        assert (project.work / "version.txt").read_text() == version
+    assert "its declared environment" in project.cli("submit", "flow.py", "--dry-run").stdout
+
+
+def test_program_of_an_environment_uses_no_relative_paths(project: RealMesh) -> None:
+    step = "ShellTask('a', 'gauge', environment='old.txt')"
+    flow = project.write(
+        "flow.py", f"from meshflow import *\nfrom meshflow.tasks import *\n@workflow\ndef flow(): {step}()"
+    )
+    done = project.cli("submit", str(flow), "--wait", cwd=project.folder / "home")
+    assert (done.returncode, "relative paths" in done.stderr) == (0, False), done.stderr
+
+
 def test_retry_and_schedule_keep_the_environment_of_the_run(project: RealMesh) -> None:
     body = "import gauge; open('gate'); return gauge.__version__"
     project.write("flow.py", f"from meshflow import *\n@task\ndef f(): {body}\n@workflow\ndef flow(): return f()\n")
@@ -304,9 +353,12 @@ if __name__ == "__main__":
     with meshflow.Client() as client, meshflow.Executor(environment="next.txt") as executor:
         found = [client.options(environment=f"{each}.txt", cache=True).submit(version) for each in ("old", "new")]
         durable = client.map_durable(version, [1], environment="old.txt").results()
-        print(json.dumps([*client.gather(found), executor.submit(version).result(), *durable]))
+        found = client.gather(found)
+        open("old.txt", "w").write(open("next.txt").read())
+        edited = client.options(environment="old.txt", cache=True).submit(version).result()
+        print(json.dumps([*found, executor.submit(version).result(), *durable, edited]))
 """
-    assert run(project, sys.executable, program)[0] == ["1.0", "2.0", "3.0", "1.0"]
+    assert run(project, sys.executable, program)[0] == ["1.0", "2.0", "3.0", "1.0", "3.0"]
 
 
 def test_folder_borrows_what_task_processes_need(project: RealMesh) -> None:

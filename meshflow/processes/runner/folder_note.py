@@ -120,7 +120,7 @@ class FolderCheck:
     def _leads_astray(self, path: str, users: str) -> bool:
         """Whether an absolute path may have been made from the current folder."""
         within = [folder for folder in (self._folder, users) if path.startswith(os.path.join(folder, ""))]
-        return max(within, key=len, default="") == self._folder
+        return max(within, key=len, default="") == self._folder and os.path.lexists(path)
 
     def _is_only_in(self, users: str, word: str) -> bool:
         return os.path.exists(f"{users}/{word}") and not os.path.exists(f"{self._folder}/{word}")

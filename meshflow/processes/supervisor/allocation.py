@@ -53,7 +53,7 @@ class Allocator:
         self._refuse = refuse
         self._slots: float = math.inf
         self._checked: object = None
-        """The dag run and the Python of the last job. Whether packages have changed is checked once for each."""
+        """The dag run and the tenant of the last job. Whether packages have changed is checked once for each."""
         self._is_closed = False
         self._is_settling = False  # While a process is being settled, it must not get new jobs.
 
@@ -164,7 +164,7 @@ class Allocator:
             OSError: a new process cannot be created.
         """
         run = assignment.tenant
-        if (checked := (assignment.job.attempt.run, assignment.interpreter)) != self._checked:
+        if (checked := (assignment.job.attempt.run, run)) != self._checked:
             self._checked = checked
             self._pool.check(run, assignment.profile)
         if assignment.job.needs and not self._pool.free_devices(run):

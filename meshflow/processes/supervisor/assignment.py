@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 
-from meshflow.ids import RunId, workflow_of
+from meshflow.ids import RunId, is_calls, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob, Job
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
@@ -72,9 +72,12 @@ class Assignment(Struct, frozen=False, eq=False):
     def tenant(self) -> RunId:
         """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs;
         and their Python, threads and devices."""
-        tenant = RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
+        profile = profile_of(self.job.profile)
+        tenant = RunId(f"{WARM}{profile.warm}") if profile.warm else workflow_of(self.job.attempt.run)
         if self.interpreter is not None:
             tenant = RunId(f"{tenant} {hash(self.interpreter):x}")
+        elif is_calls(tenant) and profile.software is not None:  # A notebook may install something between two calls.
+            tenant = RunId(f"{tenant} {profile.software.digest}")
         if not (needs := self.job.needs):
             return tenant
         cpus = amounts_of(needs).get(CPUS)

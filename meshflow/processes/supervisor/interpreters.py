@@ -24,6 +24,7 @@ from meshflow.protocol.profile import ACTIVATED, ACTIVATED_PYTHON, Interpreter, 
 from meshflow.protocol.software import PYTHON_PACKAGE, Fit, Software
 from meshflow.protocol.structs import Struct, field, msgspec
 from meshflow.system import pinned_code
+from meshflow.system.file_stamps import are_current
 
 if TYPE_CHECKING:
     from meshflow.environments.builds import Built
@@ -35,10 +36,7 @@ _VALID_S = 5.0
 """A choice is made again after this time, and for each run, because packages may have been installed."""
 
 _KNOWN_S = 60.0
-"""The time for which the packages of another Python, and the failure of a build within a run, are remembered."""
-
-_SAME_S = 900.0
-"""The same time for a Python that is as its submitter says, who would say something else after a change."""
+"""The time for which the lack of another Python, and the failure of a build within a run, are remembered."""
 
 _PROBE_S = 30.0
 _MAX_KEPT = 256
@@ -123,16 +121,16 @@ class Interpreters:
         is_own = software.python == sys.executable and software.folders == tuple(package_folders())
         if is_own or software.digest == installed().digest:
             return Choice(None, installed().fit(software))
-        place = software.python, software.folders, software.digest
-        if (known := self._probed.get(place)) is not None and self._loop.time() < known[1]:
-            return _better(software, known[0])
+        place = software.python, software.folders
+        known, until = self._probed.get(place, (None, 0.0))
+        if are_current(known.stamps) if known else self._loop.time() < until:
+            return _better(software, known)
 
         def probed(output: bytes, problem: str) -> None:
             found = None
             with suppress(msgspec.MsgspecError):
                 found = None if problem else msgspec.json.decode(output, type=Installed)
-            known_s = _SAME_S if found and found.digest == software.digest else _KNOWN_S
-            _remember(self._probed, place, (found, self._loop.time() + known_s))
+            _remember(self._probed, place, (found, self._loop.time() + _KNOWN_S))
             self._finish(key, _better(software, found))
 
         pinned_code.pin()

@@ -12,6 +12,7 @@ outlive the program is a workflow.
 `Calls` is the only implementation. `async_calls.py` adapts it and its futures to an event loop.
 """
 
+import os
 import sys
 import threading
 import time
@@ -58,6 +59,7 @@ from meshflow.sources.program import ProgramCode, folder_of
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import call_settings
+from meshflow.system.file_stamps import stamp
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -338,8 +340,9 @@ class Calls:
         self.is_closed = False
         self._start_sender = start_sender
         self._program = program
-        self._profiles: dict[str, tuple[Profile, bytes, str]] = {}
-        """By the option `environment`: the profile of the program, and the result of `_profile` for it."""
+        self._profiles: dict[str, tuple[Profile, object, bytes, str]] = {}
+        """By the option `environment`: the program's profile, the state of the file, and the result of `_profile`."""
+        self._folder = folder_of()
         self._lock = threading.Lock()
         self._sender: CallSender | None = None
         self._deferred = DeferredCalls()
@@ -490,10 +493,12 @@ class Calls:
         """The profile for calls with these options, and the digest of their declared environment."""
         assert self._program is not None
         common, name = self._program.profile(function), options.environment
-        if (known := self._profiles.get(name)) is None or known[0] is not common:
-            setting = Environments().setting(name, folder_of(), runs_functions=True) if name else Setting()
-            known = self._profiles[name] = common, setting.applied(common).encoded(), setting.digest
-        return known[1:]
+        # Its file may be edited at any moment; what this includes, or a folder, is looked at once a second.
+        state = name and (stamp(os.path.join(self._folder, name)), int(time.monotonic()))
+        if (known := self._profiles.get(name)) is None or known[0] is not common or known[1] != state:
+            setting = Environments().setting(name, self._folder, runs_functions=True) if name else Setting()
+            known = self._profiles[name] = common, state, setting.applied(common).encoded(), setting.digest
+        return known[2:]
 
     def _add_modules(self, prepared: PreparedFunction, call: Call) -> None:
         """Add modules to a call, if one of its arguments belongs to a module that was not sent before."""
