@@ -146,10 +146,7 @@ class Mappable(WiredTask):
         for column in [column for column, cell in enumerate(cells) if cell is Element]:
             parent: Any = self._lists[column]
             if elements is None or parent.task not in elements:
-                raise UsageError(
-                    f"task {instance!r} has not got its element of {parent.task!r}, because a node of MeshFlow 0.1.0 "
-                    "has taken over its run; retry the run on nodes of this version"
-                )
+                raise UsageError(f"task {instance!r} has not got its element of {parent.task!r}; retry the run")
             cells[column] = returned_by(elements[parent.task])
             if files := entries_of(elements[parent.task]):
                 self._row_files = {**self._row_files, **files}

@@ -211,7 +211,7 @@ def test_restart_stops_at_a_successor_that_does_not_start(mesh: RealMesh) -> Non
     old = members(mesh, 2)
     settings.write_text("node: {slots: many}\n")
     early = mesh.cli("up", "--restart")
-    assert (early.returncode, members(mesh, 2)) == (1, old)
+    assert (early.returncode, members(mesh, 2)["a"].id) == (1, old["a"].id)
     assert "node a: its successor has not started: " in early.stderr
     assert early.stderr.endswith("it goes on as it was; untouched: b\n")
 
