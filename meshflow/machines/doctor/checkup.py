@@ -19,6 +19,7 @@ from meshflow.client.pools import pools_of
 from meshflow.config.settings import SSH_PREFIX, Settings
 from meshflow.core import findings
 from meshflow.core.findings import Finding, Route, Site, Use
+from meshflow.environments import installer
 from meshflow.errors import MeshflowError, PeerError
 from meshflow.machines import environment, node_process
 from meshflow.machines.doctor import inspector, ports, relay
@@ -256,7 +257,8 @@ class Checkup:
         """Start the inspector of a host. False: a member runs there, which is checked instead."""
         mesh, remedy = self._settings.mesh.name, f"make `ssh {host}` work"
         try:
-            session = SshSession(host, (environment, node_process, relay), (self._python, inspectors.command()[0]))
+            modules = (installer, environment, node_process, relay)
+            session = SshSession(host, modules, (self._python, inspectors.command()[0]))
             self._sessions.append(session)
             if nodes := {entry["id"] for entry in session.call(remote_host.nodes, mesh)} & self._members.keys():
                 self._named |= nodes
