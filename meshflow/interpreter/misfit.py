@@ -54,6 +54,14 @@ def is_in_environment(digest: str) -> bool:
     return environment is not None and environment.digest == digest
 
 
+def advice() -> str:
+    """What to do about a missing package, if the running job has a declared environment; otherwise empty."""
+    environment = profile_of(profile).environment
+    if environment is None:
+        return ""
+    return f"{environment.name!r} must have all that the task imports, and the packages of the values that it gets"
+
+
 def python_for_programs() -> str:
     """The Python that has the packages of the running job. The variable is read unobserved."""
     return os.fsdecode(os.environ._data.get(ACTIVATED_PYTHON.encode(), b"")) or sys.executable  # type: ignore[attr-defined]

@@ -293,8 +293,8 @@ class Bundle:
     def _hint(self) -> str:
         if self._python != PYTHON:
             return f"it was submitted from Python {self._python} and this node runs {PYTHON}; use the same on both"
-        return (
-            "modules that a workflow imports must be installed on every node, or lie next to the workflow's file when "
+        return misfit.advice() or (
+            "modules that a workflow imports must be installed on a node, or lie next to the workflow's file when "
             "it is submitted"
         )
 

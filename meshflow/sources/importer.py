@@ -32,6 +32,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
+from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import run_import_hooks
 from meshflow.interpreter.loaded_modules import INSTALLED, module_paths, spec_of
 from meshflow.moved import stored_as
@@ -86,6 +87,7 @@ class ActiveSnapshot:
 
     def __init__(self, origin: Origin, folder: Path) -> None:
         self.origin = origin
+        module_values.versions = origin.installed
         self.folder = str(folder)
         self.code: Sequence[object] = ()
         """Functions and classes of the running task."""
@@ -249,7 +251,7 @@ def failure_hint(reason: str) -> str:
 
 def _missing_module_hint(name: str, origin: Origin) -> str:
     if version := dict(origin.installed).get(name):
-        return f"install {name} {version} on this node, as where the run was submitted"
+        return misfit.advice() or f"install {name} {version} on this node, as where the run was submitted"
     for path in origin.left_out:
         if os.path.basename(path).partition(".")[0] == name:
             return f"{path} was too large to be taken along with the run; install it on the nodes"

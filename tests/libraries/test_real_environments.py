@@ -52,8 +52,8 @@ def test_the_example_runs_on_hosts_that_have_only_meshflow(tmp_path: Path, monke
     subprocess.run([python, "-m", "pip", "install", "--quiet", repository], check=True)
     project = shutil.copytree(repository / "examples" / "programs", tmp_path / "project")
     root = tmp_path / "environments"
-    for name in ("numpy1.txt", "numpy2.txt", "r.yaml"):
-        command = [sys.executable, "-m", "meshflow", "environments", "make", name]
+    for name, use in (("numpy1.txt", "functions"), ("numpy2.txt", "functions"), ("r.yaml", "commands")):
+        command = [sys.executable, "-m", "meshflow", "environments", "make", name, "--for", use]
         subprocess.run(command, cwd=project, env=os.environ | {"MESHFLOW_NODE__ENVIRONMENTS": str(root)}, check=True)
     with running_mesh(tmp_path / "lab", [1, 1], [python], shared=[tmp_path]) as mesh:
         for host in mesh.lab.hosts.values():

@@ -303,6 +303,14 @@ def test_tasks_and_steps_of_one_run_have_their_own_environments(project: RealMes
     assert sorted((project.work / "calls").read_text().split()) == ["1.0", "2.0", "3.0"], "cached by their packages"
 
 
+def test_module_computes_its_values_with_the_packages_of_the_environment(project: RealMesh) -> None:
+    project.write("compat.py", "import gauge\nMAJOR = gauge.__version__[0] + '.x'\nGAIN = float('1')\n")
+    body = "@task(environment='old.txt')\ndef f(): return compat.MAJOR, compat.GAIN\n@workflow\ndef flow(): return f()"
+    project.write("flow.py", f"import compat\nfrom meshflow import *\ncompat.GAIN = 2.5\n{body}")
+    project.command[0] = python_with(project.folder / "own", gauge="2.0")
+    assert result_of(project, "submit", "flow.py") == ("1.x", 2.5)
+
+
 def test_step_with_files_runs_again_in_another_environment(project: RealMesh) -> None:
     imports = "from meshflow import *\nfrom meshflow.tasks import *\nfrom meshflow.volumes import Volume\n"
     step = "ShellTask('a', 'gauge > $out', outputs={'out': 'version.txt'})"

@@ -24,7 +24,15 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.pickling import pickler, random_streams, reducers
 from meshflow.sources.state import statements, unsent
-from meshflow.sources.state.module_values import EAGER_IMPORT, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
+from meshflow.sources.state.module_values import (
+    COMPUTED,
+    EAGER_IMPORT,
+    ENVIRONMENT,
+    REGISTRY,
+    SUBCLASSES,
+    Value,
+    Values,
+)
 from meshflow.sources.state.mutations import MutationDetector, attributes, is_array
 
 _IMMUTABLE = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
@@ -126,6 +134,7 @@ class WatchedModule:
     def changes(self, assigned: Collection[int]) -> bytes:
         """The pickled `Values`; empty: there are none. `assigned` is from `assigned_objects`."""
         found: dict[str, Value | None] = {ENVIRONMENT: _pickle_value(self._read) if self._read else None}
+        computed: list[str] = []
         for name, value in _variables(self._module).items():
             if random_streams.is_unseeded(value) and random_streams.is_unseeded(self._values.get(name)):
                 continue
@@ -137,6 +146,8 @@ class WatchedModule:
                     _warn_unpicklable(self._module, name, value)
             elif self._is_computed(name, value):
                 found[name] = _pickle_value(value)
+                computed.append(name)
+        found[COMPUTED] = _pickle_value(computed) if computed else None
         return _dump_values(self._module, found)
 
     def _is_computed(self, name: str, value: object) -> bool:

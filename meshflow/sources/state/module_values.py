@@ -11,7 +11,7 @@ process, such as a cache, stays.
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import reduce
 from importlib import import_module
@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.loaded_modules import variable
 from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, random_streams
@@ -34,6 +35,11 @@ EAGER_IMPORT = "__import__"
 """Stands for a variable of a module that is imported before any task, because the script imports it for its effects."""
 ENVIRONMENT = "__environ__"
 """Stands for a variable of a module that has the environment variables which it has read at its import."""
+COMPUTED = "__computed__"
+"""Stands for a variable of a module that names those which its import has computed, and the script has left alone."""
+
+versions: Sequence[tuple[str, str]] = ()
+"""The packages with which the submitter has imported the modules. With others, a module keeps what it computes."""
 
 _CONTAINERS = (list, dict, set, deque)
 _MISSING = object()
@@ -175,6 +181,11 @@ def _share_units(module: ModuleType) -> None:
 def _apply_to(module: ModuleType, *, is_early: bool = False) -> None:
     """Set the values of a module; if `is_early`, only the plain ones."""
     values = _values(module.__name__)
+    if COMPUTED in values and any(
+        variable(sys.modules.get(name), "__version__") not in (None, text) for name, text in versions
+    ):
+        own = pickler.loads(values[COMPUTED].pickled)
+        values = {name: value for name, value in values.items() if name not in own}
     for key in [key for key in _applied if key[0] == module.__name__ and key[1] not in values]:
         if (original := _applied.pop(key)[1]) is not _MISSING:  # The program has the value of the file again.
             _set_variable(module, key[1], original, is_new=True)
@@ -205,7 +216,7 @@ def _set_variable(module: ModuleType, dotted: str, value: Any, *, is_new: bool) 
     existing: Any = vars(owner).get(name, _MISSING)
     if name == REGISTRY:
         return _MISSING, tuple(vars(owner)["register"](*each) for each in value)
-    if name in (SUBCLASSES, EAGER_IMPORT, ENVIRONMENT):
+    if name in (SUBCLASSES, EAGER_IMPORT, ENVIRONMENT, COMPUTED):
         return _MISSING, tuple(value)
     if existing is value:
         return existing, existing
