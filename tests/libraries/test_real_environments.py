@@ -60,5 +60,6 @@ def test_the_example_runs_on_hosts_that_have_only_meshflow(tmp_path: Path, monke
             host.run("sh", "-c", f"mkdir -p ~/.cache/meshflow && ln -s {root} ~/.cache/meshflow/environments")
         program = mesh.lab.hosts["program"]
         program.run(python, "-P", "-m", "meshflow", "submit", project / "three_environments.py", "--wait")
-        old, new, spread = json.loads(program.run(python, "-P", "-m", "meshflow", "result"))
+        show = "import json, meshflow; print(json.dumps(meshflow.Client().run().result()))"
+        old, new, spread = json.loads(program.run(python, "-P", "-c", show))
     assert ([old[0][0], old[1]], [new[0][0], new[1]], spread) == (["1", 44], ["2", 300], "181.0193")
