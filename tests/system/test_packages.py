@@ -101,7 +101,7 @@ from meshflow.tasks import ShellTask
 @meshflow.task
 def load():
     table = importlib.import_module("tab" + "le")
-    found = [table.__version__, table.has_arrow()]
+    found = [table.__version__, table.HAS_ARROW, table.has_arrow()]
     import arrow, importlib.metadata as metadata
     return [*found, metadata.version("arrow")]
 
@@ -116,10 +116,13 @@ print(json.dumps(meshflow.Client().submit(unseen).result()))
 
 
 def test_packages_that_no_file_names_are_the_submitters_too(mesh: RealMesh) -> None:
-    """A package of the node is there for the user's code, but not for a library that would take it up."""
-    code = "from importlib.util import find_spec\ndef has_arrow(): return bool(find_spec('arrow'))"
+    """A package of the node is there on demand, but no library takes it up at its import."""
+    code = "from importlib.util import find_spec\ndef has_arrow(): return bool(find_spec('arrow'))\nHAS_ARROW = has_arrow()"
     start(mesh, node={"table": f"3.0 {code}", "arrow": "1.0"})
-    assert run(mesh, python_with(mesh.folder / "own", table=f"2.0 {code}"), UNSEEN)[0] == [["2.0", False, "1.0"], "2.0"]
+    assert run(mesh, python_with(mesh.folder / "own", table=f"2.0 {code}"), UNSEEN)[0] == [
+        ["2.0", False, True, "1.0"],
+        "2.0",
+    ]
 
 
 def test_import_that_only_some_nodes_have_is_handed_back(mesh: RealMesh) -> None:

@@ -1,8 +1,8 @@
 """Turns a new fork server into one of another Python (`protocol/profile.py`), with the MeshFlow of its node.
 
-The submitter's Python *borrows* what the user's code imports, and only the node has. Its own packages see none of this,
-or pandas would take up the node's pyarrow. A declared environment borrows only what MeshFlow itself needs, by links in
-a folder that the programs of its tasks search too.
+The submitter's Python *borrows* what a task imports, and only the node has. Its own packages see none of this during
+their import, or pandas would take up the node's pyarrow. A declared environment borrows only what MeshFlow itself
+needs, by links in a folder that the programs of its tasks search too.
 """
 
 import json
@@ -22,9 +22,6 @@ if TYPE_CHECKING:  # The other Python may not have its packages yet.
     from meshflow.protocol.profile import Interpreter
 
 _LINKED = ("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "fsspec", "s3fs", "paramiko", "redis")
-
-_IMPORTERS = ("importlib", "_frozen_importlib", "meshflow.interpreter.", "meshflow.dependencies.", "meshflow.sources.")
-"""Their frames stand between an import and its finders."""
 
 _START = """\
 import gc
@@ -96,7 +93,7 @@ def _write_command(folders: list[str], path: str) -> None:
 
 
 class _Lender:
-    """Finds modules in the `lent` folders, unless a package in the `own` ones asks for them."""
+    """Finds modules in the `lent` folders, unless a package of the `own` ones is being imported."""
 
     def __init__(self, lent: list[str], own: list[str]) -> None:
         self._lent, self._own = lent, tuple(os.path.join(folder, "") for folder in own)
@@ -111,7 +108,10 @@ class _Lender:
         return PathFinder.find_distributions(type(context)(name=context.name, path=self._lent))
 
     def _may_borrow(self) -> bool:
-        frame: FrameType | None = sys._getframe(2)
-        while frame is not None and str(frame.f_globals.get("__name__")).startswith(_IMPORTERS):
+        frame: FrameType | None = sys._getframe()
+        while frame is not None:
+            code, name = frame.f_code, str(frame.f_globals.get("__name__"))
+            if code.co_name == "<module>" and "." not in name and code.co_filename.startswith(self._own):
+                return False
             frame = frame.f_back
-        return frame is None or not frame.f_code.co_filename.startswith(self._own)
+        return True

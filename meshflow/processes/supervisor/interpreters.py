@@ -38,7 +38,9 @@ _VALID_S = 5.0
 _KNOWN_S = 60.0
 """The time for which the lack of another Python, and the failure of a build within a run, are remembered."""
 
-_PROBE_S = 30.0
+_PROBE_S = 12.0
+"""Jobs wait this long for a Python on a disk that hangs."""
+
 _MAX_KEPT = 256
 _REASON_LINES = 20
 _LINE_BYTES = 16 * 1024 * 1024

@@ -65,9 +65,8 @@ def _warn(run: RunId, profile: bytes, lines: Iterable[tuple[str, str]], members:
     fits = {kind: found.fit for kind, each in asked.items() if isinstance(found := answers.get(each.id), FitAnswer)}
     for queue, needs in lines:
         serving = [each for each in members if queue in each.queues and not lacking(amounts_of(needs), total_of(each))]
-        for subject, text in notes_of(
-            {each.name: fits.get((each.host, each.software), Fit()) for each in serving}
-        ).items():
+        notes = notes_of({each.name: fits.get((each.host, each.software), Fit()) for each in serving})
+        for subject, text in notes.items():
             if subject not in told:
                 told.add(subject)
                 _LOG.warning("%s", text)
