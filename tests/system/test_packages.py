@@ -117,7 +117,8 @@ print(json.dumps(meshflow.Client().submit(unseen).result()))
 
 def test_packages_that_no_file_names_are_the_submitters_too(mesh: RealMesh) -> None:
     """A package of the node is there on demand, but no library takes it up at its import."""
-    code = "from importlib.util import find_spec\ndef has_arrow(): return bool(find_spec('arrow'))\nHAS_ARROW = has_arrow()"
+    code = "from importlib.util import find_spec\ndef has_arrow(): return bool(find_spec('arrow'))"
+    code += "\nHAS_ARROW = has_arrow()"
     start(mesh, node={"table": f"3.0 {code}", "arrow": "1.0"})
     assert run(mesh, python_with(mesh.folder / "own", table=f"2.0 {code}"), UNSEEN)[0] == [
         ["2.0", False, True, "1.0"],
