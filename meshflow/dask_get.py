@@ -61,12 +61,14 @@ def get(
     connect: str | None = None,
     queue: str = "task",
     num_workers: int | None = None,
+    environment: str | None = None,
     **kwargs: Any,
 ) -> Any:
     """The values of `keys`, in the same nested form, computed on a mesh: a scheduler for dask.
 
     `client` makes the calls, on nodes that serve `queue`; None: the client of this program for `connect`, see
-    `shared_client`. `num_workers` is the maximum number of running tasks; None: the value in dask's configuration, else
+    `shared_client`. `environment` is that of calls.
+    `num_workers` is the maximum number of running tasks; None: the value in dask's configuration, else
     some for each slot. Other options of dask's schedulers are passed on; `rerun_exceptions_locally` and `chunksize`
     have no effect. Inside a task process, the graph is computed in this process. One thread of this program runs the
     tasks that cannot be pickled, and those that need its objects, or files that the nodes do not see.
@@ -88,7 +90,7 @@ def get(
     kwargs = {name: value for name, value in kwargs.items() if name not in ("chunksize", "dumps", "loads")}
     # With several threads, the locks that values bring from different processes would not exclude each other.
     with Files() as files, ThreadPoolExecutor(1, "meshflow-dask") as thread:
-        computation = _Computation(plan, client, queue, members, files, thread)
+        computation = _Computation(plan, client, {"queue": queue, "environment": environment}, members, files, thread)
         try:
             return _values(get_async(computation.submit, count, plan.graph, keys, chunksize=1, **kwargs), keys)
         finally:
@@ -109,7 +111,7 @@ class _Computation:
         self,
         plan: Plan,
         client: Client,
-        queue: str,
+        options: Mapping[str, Any],
         members: Sequence[Member],
         files: Files,
         thread: ThreadPoolExecutor,
@@ -119,8 +121,8 @@ class _Computation:
         self._files = files
         self._thread = thread
         self._names = {member.id: member.name for member in members}
-        options: dict[NodeId, Any] = {node: {"queue": queue, "home": node} for node in (NO_NODE, *self._names)}
-        self._scopes = {node: client.options(**each) for node, each in options.items()}
+        homes: dict[NodeId, Any] = {node: {**options, "home": node} for node in (NO_NODE, *self._names)}
+        self._scopes = {node: client.options(**each) for node, each in homes.items()}
         has_older = any(member.build < REFERENCES_BUILD for member in members)
         self._run: Any = pickler.by_value(dask_task.run) if has_older else dask_task.run
         self._is_spread = any(member.host != socket.gethostname() for member in members)

@@ -20,6 +20,7 @@ from urllib.parse import unquote, urlsplit
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.dependencies.recording import Recording
+from meshflow.interpreter.misfit import python_for_programs
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
@@ -219,7 +220,11 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
     absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
     referenced = commands.parse_command(words, absolute, environment)
     recording.add_command(referenced, absolute)
-    recording.programs[tuple(referenced.code), environment.get("PATH", os.defpath)] = None
+    text = " ".join(words)
+    own_text = text if python_for_programs() in text or sys.executable in text else ""
+    has_python = own_text or commands.has_python(referenced)  # A script in a working folder is gone after the task.
+    code = tuple((each, commands.read_text(each) if has_python else "") for each in referenced.code)
+    recording.programs[code, environment.get("PATH", os.defpath), own_text] = None
     if not os.path.isabs(folder) and (current := _current_folder()):
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():

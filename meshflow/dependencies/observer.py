@@ -242,8 +242,8 @@ class Observer:
         names = [name for name, run in known.items() if kept or run != self._run]
         known |= dict.fromkeys(names, self._run)
         recording.events += self.versions.of([*names, *packages_in(kept)] if kept else names)
-        for code, path in recording.programs:
-            recording.events += self.versions.of_command(code, path, os.fsdecode(self._path) or os.defpath)
+        for code, path, text in recording.programs:
+            recording.events += self.versions.of_command(dict(code), text, path, os.fsdecode(self._path) or os.defpath)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages

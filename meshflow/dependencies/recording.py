@@ -51,8 +51,8 @@ class Recording:
         """The patterns with which it searches folders."""
         self.has_programs = False
         """Whether it has started programs or loaded libraries, which cannot be observed."""
-        self.programs: dict[tuple[tuple[str, ...], str], None] = {}
-        """The programs and scripts of each command, and its PATH."""
+        self.programs: dict[tuple[tuple[tuple[str, str], ...], str, str], None] = {}
+        """The arguments of `Versions.of_command` for each command."""
         self.has_forks = False
         self.conditions: list[tuple[Callable[[], bool], Dependency]] = []
         """Further events, each with the function that tells at the end whether it counts."""

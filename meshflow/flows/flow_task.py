@@ -58,7 +58,7 @@ _RETRY_DELAY_S = 1.0
 class FlowTask(BaseTask):
     """Runs a flow as a separate run. The result is the id of this run."""
 
-    _role = "builtin"
+    _job_role = "builtin"
 
     def __init__(self, plan: Plan, step: Step, flow: ShippedFlow) -> None:
         super().__init__(step.flow)

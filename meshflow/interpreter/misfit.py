@@ -3,9 +3,11 @@
 import os
 import sys
 import time
+from collections.abc import Sequence
 
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.installed_packages import installed
+from meshflow.interpreter.loaded_modules import variable
 from meshflow.protocol.profile import ACTIVATED_PYTHON, profile_of
 
 node_name = ""
@@ -13,6 +15,9 @@ node_name = ""
 
 profile = b""
 """That of the running job."""
+
+submitted: Sequence[tuple[str, str]] = ()
+"""The packages with which its submitter has imported the user's modules, and their versions."""
 
 began_at = 0.0
 """When that job began, by `time.time`."""
@@ -67,10 +72,17 @@ def python_for_programs() -> str:
     return os.fsdecode(os.environ._data.get(ACTIVATED_PYTHON.encode(), b"")) or sys.executable  # type: ignore[attr-defined]
 
 
+def other_versions() -> str:
+    """Those of the `submitted` packages that this process has imported in another version, for people."""
+    found = [(name, variable(sys.modules.get(name), "__version__"), version) for name, version in submitted]
+    return ", ".join(f"{name} {own} instead of {version}" for name, own, version in found if own and own != version)
+
+
 def place() -> str:
     """Where the job runs, for an error: the node, and how it differs from the submitter. Empty: it does not."""
     found = profile_of(profile)
     if found.environment is not None:
-        return f"on node {node_name!r}, in the environment {found.environment.name!r}"
+        which = f", which has {others}" if (others := other_versions()) else ""
+        return f"on node {node_name!r}, in the environment {found.environment.name!r}{which}"
     differences = installed().fit(found.software).differences if found.software else ""
     return differences and f"on node {node_name!r}, which has {differences}"

@@ -17,7 +17,7 @@ _NAME = "return"
 class ReturnTask(BaseTask):
     """Its result is `value`, with results in place of its placeholders. Those of skipped tasks are None."""
 
-    _role = "builtin"
+    _job_role = "builtin"
 
     def __init__(self, name: str, value: object, parents: tuple[str, ...], queue: str) -> None:
         super().__init__(name, queue=queue, force_run=True)

@@ -114,7 +114,7 @@ class BaseTask:
     _job_options = JobOptions()
     _job_needs = ""
     _job_environment = ""
-    _role = "function"
+    _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init

@@ -250,6 +250,10 @@ def load_results(results: Iterable[Any], *, is_own: bool = True) -> Iterator[tup
             try:
                 returned = buffers.load(result, is_own=is_own)
             except BaseException as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
+                if isinstance(exc, ImportError):
+                    exc.add_note(
+                        "the call has returned, but its result needs a package or version that this program lacks"
+                    )
                 yield False, exc
             else:
                 yield True, returned

@@ -85,7 +85,7 @@ class Environments:
         return lambda task: settings[self._kind_of(task)]
 
     def _kind_of(self, task: BaseTask) -> tuple[str, str]:
-        own, role = task._job_environment, task._role
+        own, role = task._job_environment, task._job_role
         name = own if own and not isinstance(own, OfWorkflow) else self.of_run or own[:]
         return name, "callbacks" if role == "command" and any(map(callable, vars(task).values())) else role
 

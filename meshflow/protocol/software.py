@@ -79,6 +79,8 @@ class Fit(Struct):
     pins: tuple[str, ...] = ()
     """The requirements that would mend it."""
     python: str = ""
+    versions: str = ""
+    """Its versions of the packages that differ by more than the last number."""
 
 
 class AskFit(Struct, tag=52):
@@ -115,7 +117,8 @@ def compare(software: Software, python: str, versions: Mapping[str, str], module
     texts = [text for _, text, _ in found[:_MAX_NAMED]]
     texts += [f"{len(found) - _MAX_NAMED} more differences"] if len(found) > _MAX_NAMED else []
     pins = tuple(_pin(package) for grade, _, package in found if grade >= Grade.OTHER)
-    return Fit(found[0][0] if found else Grade.SAME, ", ".join(texts), pins, python)
+    versions_text = " ".join(text for grade, text, _ in found if grade is Grade.OTHER)
+    return Fit(found[0][0] if found else Grade.SAME, ", ".join(texts), pins, python, versions_text)
 
 
 def _minor(version: str) -> list[str]:

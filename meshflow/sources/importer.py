@@ -87,7 +87,7 @@ class ActiveSnapshot:
 
     def __init__(self, origin: Origin, folder: Path) -> None:
         self.origin = origin
-        module_values.versions = origin.installed
+        misfit.submitted = origin.installed
         self.folder = str(folder)
         self.code: Sequence[object] = ()
         """Functions and classes of the running task."""

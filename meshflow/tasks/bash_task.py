@@ -86,7 +86,7 @@ class BashTask(BaseTask):
         **options: Those of `BaseTask`.
     """
 
-    _role = "command"
+    _job_role = "command"
 
     def __init__(
         self,

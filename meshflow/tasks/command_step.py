@@ -41,7 +41,7 @@ Execute: TypeAlias = Callable[[Command, Sink, Sink], int]
 class CommandStep(Step, ABC):
     """Runs commands one after the other until one fails. Derive from it, and implement `_executing`."""
 
-    _role = "command"
+    _job_role = "command"
 
     def __init__(
         self,

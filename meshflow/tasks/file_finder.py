@@ -25,7 +25,7 @@ _NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs")
 class FileFinder(Step):
     """Returns a row for each file that fits a pattern. Leftovers of earlier steps do not count, as for a `*`."""
 
-    _role = "builtin"
+    _job_role = "builtin"
 
     KINDS = ("code",)
     _takes_values = False

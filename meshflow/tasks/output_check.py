@@ -16,7 +16,7 @@ from meshflow.volumes.output_files import entries_of
 class OutputCheck(BaseTask):
     """Fails if two steps have written one file in no order. `earlier` has each step, with those that are before it."""
 
-    _role = "builtin"
+    _job_role = "builtin"
 
     def __init__(self, name: str, earlier: Mapping[str, Collection[str]], queue: str) -> None:
         super().__init__(name, queue=queue, force_run=True)

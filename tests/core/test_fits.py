@@ -84,6 +84,16 @@ def test_user_is_told_before_work_goes_to_a_node_that_was_avoided() -> None:
     assert ["no node fits better" in note for note in owner.fits.notes] == [False, True]
 
 
+def test_run_that_fits_nowhere_keeps_to_one_kind_of_node() -> None:
+    owner = Owner(*(replace(member(each), build=BUILD, name=each) for each in (ANN, BOB, ME)))
+    for node, version in ((ANN, "3.1"), (BOB, "1.0"), (ME, "3.1")):
+        owner.hears(node, Fit(Grade.OTHER, f"gauge {version}", versions=version))
+    assert (owner.takers(), owner.sends(ANN)) == ([ANN, ME], Grade.LACKING)
+    assert ["runs elsewhere" in note for note in owner.fits.notes] == [False, True]
+    owner.hears(ME, Fit(Grade.OTHER, "gauge 1.0", versions="1.0"))
+    assert owner.takers() == [ANN]
+
+
 def test_code_that_no_node_loads_fails_and_keeps_no_other_code_away() -> None:
     owner = Owner()
     assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x\nTraceback")

@@ -313,6 +313,9 @@ def test_module_computes_its_values_with_the_packages_of_the_environment(project
     project.write("flow.py", f"import compat\nfrom meshflow import *\ncompat.GAIN = 2.5\n{body}")
     project.command[0] = python_with(project.folder / "own", gauge="2.0")
     assert result_of(project, "submit", "flow.py") == ("1.x", 2.5)
+    call = "print(json.dumps(meshflow.Client().options(environment='old.txt').submit(lambda: compat.MAJOR).result()))"
+    found, said = run(project, project.command[0], f"import compat, json, meshflow\n{call}")
+    assert (found, "compat.MAJOR has the value of your program" in said) == ("2.x", True)
 
 
 def test_step_with_files_runs_again_in_another_environment(project: RealMesh) -> None:
@@ -371,6 +374,19 @@ if __name__ == "__main__":
         print(json.dumps([*found, executor.submit(version).result(), *durable, edited]))
 """
     assert run(project, sys.executable, program)[0] == ["1.0", "2.0", "3.0", "1.0", "3.0"]
+
+
+def test_dask_and_joblib_have_environments(project: RealMesh) -> None:
+    program = """
+import json, dask, joblib, meshflow.dask_get, meshflow.joblib_backend
+def version():
+    import gauge
+    return gauge.__version__
+with joblib.parallel_config("meshflow", environment="old.txt", n_jobs=2):
+    found = joblib.Parallel()([joblib.delayed(version)()] * 2)
+print(json.dumps([*found, dask.delayed(version)().compute(scheduler=meshflow.dask_get.get, environment="new.txt")]))
+"""
+    assert run(project, sys.executable, program)[0] == ["1.0", "1.0", "2.0"]
 
 
 def test_folder_borrows_what_task_processes_need(project: RealMesh) -> None:

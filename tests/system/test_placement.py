@@ -111,6 +111,8 @@ def test_the_failure_for_a_missing_file_names_the_folder(calm: RealMesh, project
     said = submit(calm, project, script, "--wait")[1]
     assert f"(relative paths start at {calm.work})" in said
     assert said.count(NOTE) == 1
+    said = submit(calm, project, script, "--here", "--wait")[1]
+    assert (str(calm.work) in said.replace(str(project), ""), NOTE in said) == (False, False)
 
 
 def test_here_is_kept_by_a_retry_and_has_its_own_cached_results(calm: RealMesh, project: Path) -> None:

@@ -93,6 +93,22 @@ def test_receipts_of_another_program_are_named_and_made_again(mesh: RealMesh, sa
     assert ((mesh.work / "out/a").read_text(), (mesh.work / "out/z").stat().st_mtime_ns) == ("2.0\n", made_at)
 
 
+@pytest.mark.parametrize(
+    "command", ["$python $raw", f"$python -c '{IMPORT}; print(version())' $raw"], ids=["file", "text"]
+)
+def test_the_packages_of_a_command_for_the_python_of_the_task_count(mesh: RealMesh, command: str) -> None:
+    site = mesh.folder / "site-packages"
+    mesh.environment["PYTHONPATH"] += f":{site}"
+    (mesh.work / "raw").mkdir()
+    mesh.write("raw/a.py", f"{IMPORT}\nprint(version())\n")
+    steps = STEPS.replace("peakcall $raw", command).replace(".txt", ".py")
+    mesh.write("flow.py", steps.replace("inputs=", "inherit=['PYTHONPATH'], inputs="))
+    for version in ("1.0", "2.0"):
+        install(site, version)
+        assert said(mesh, "run", "flow.py", "--remake") == []
+        assert (mesh.work / "out/a").read_text() == f"{version}\n"
+
+
 def test_an_upgrade_of_an_installed_tool_is_named(mesh: RealMesh) -> None:
     prefix = mesh.folder / "home/.local"
     install(site := prefix / "lib/python3/site-packages", "1.0")

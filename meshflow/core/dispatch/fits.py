@@ -6,14 +6,16 @@ nodes with the best grade serve (`Dispatcher.restrict`).
 Invariants:
 1. While all nodes fit, nothing is sent, and no job waits for this.
 2. If no node fits, the least bad ones get the jobs. So work is never held up for good, and fails only where no better
-   node is left.
+   node is left. Of nodes with other versions, only one kind counts, so that a map does not mix their results.
 3. Nodes are asked again every `_AGAIN_S`, because somebody may have mended them.
 4. Each note is given once, and before a job is sent to a node that does not fit.
 """
 
 import math
 import shlex
+from collections import Counter
 from collections.abc import Iterable, Mapping
+from typing import TypeVar
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.reasons import format_names
@@ -21,6 +23,8 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Grade
+
+K = TypeVar("K")
 
 _AGAIN_S = 30.0
 
@@ -56,6 +60,8 @@ class Fits:
         """For the profiles that some node does not fit."""
         self._forced: dict[NodeId, str] = {}
         """The nodes that have got jobs although they differ, and how."""
+        self._chosen: dict[bytes, str] = {}
+        """The `Fit.versions` of the first of these nodes."""
         self._told: dict[str, None] = {}
 
     @property
@@ -84,10 +90,10 @@ class Fits:
             return Grade.OTHER
         if self._forced.get(node) != fit.differences:
             self._forced[node] = fit.differences
-            alike = [
-                each for each in self._comparing((line,)) if self._fits[profile].get(each, Fit()).grade >= fit.grade
-            ]
-            self._tell(profile, [node, *alike])
+            self._chosen.setdefault(profile, fit.versions)
+            fits = self._fits[profile]
+            rivals = [each for each in self._comparing((line,)) if fits.get(each, Fit()).grade >= fit.grade]
+            self._tell(profile, [node, *rivals], fit.versions)
         return fit.grade + 1
 
     def answered(self, node: NodeId, answer: FitAnswer, now: float) -> None:
@@ -98,13 +104,13 @@ class Fits:
         before, fits[node] = fits.get(node, Fit()), answer.fit
         if answer.fit.grade >= Grade.OTHER and profile not in self._ask_at:
             self._ask_at[profile], self.has_changed = now, True
-        if before.grade != answer.fit.grade:
+        if before != answer.fit:
             for kind in [kind for kind in self._queues if kind[1] == profile]:
                 self._restrict(kind)
         for line in self._sent[profile]:
             nodes = self._comparing((line,))
             if profile not in self._ask_at or all(each in fits for each in nodes):
-                self._tell(profile, nodes)
+                self._tell(profile, nodes, self._chosen.get(profile, ""))
 
     def hand_back(self, node: NodeId, line: Line, code: str, reason: str) -> bool:
         """A node could not load some code. Returns whether another one is left to try it."""
@@ -147,13 +153,13 @@ class Fits:
 
     def _restrict(self, kind: tuple[str, bytes, str]) -> None:
         queue, profile, code = kind
-        grades = {node: fit.grade for node, fit in self._fits.get(profile, {}).items()}
+        grades = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
         grades |= dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
         self._queues[kind] = self._dispatcher.restrict(queue, f"{self._run} {profile_key(profile)} {code}", grades)
 
-    def _tell(self, profile: bytes, nodes: Iterable[NodeId]) -> None:
+    def _tell(self, profile: bytes, nodes: Iterable[NodeId], chosen: str) -> None:
         fits = self._fits[profile]
-        self._note(notes_of({self._dispatcher.name(node): fits.get(node, Fit()) for node in nodes}))
+        self._note(notes_of({self._dispatcher.name(node): fits.get(node, Fit()) for node in nodes}, chosen))
 
     def _note(self, notes: Mapping[str, str]) -> None:
         for subject, text in notes.items():
@@ -162,10 +168,18 @@ class Fits:
                 self.notes.append(text)
 
 
-def notes_of(fits: Mapping[str, Fit]) -> dict[str, str]:
+def _ranks(fits: Mapping[K, Fit], chosen: str) -> dict[K, float]:
+    """The grades, which are a little worse for other versions than the `chosen` ones; empty: than the most common."""
+    counts = Counter(sorted(fit.versions for fit in fits.values() if fit.grade is Grade.OTHER))
+    chosen = chosen or max(counts, key=counts.__getitem__, default="")
+    return {node: fit.grade + 0.5 * (fit.grade is Grade.OTHER and fit.versions != chosen) for node, fit in fits.items()}
+
+
+def notes_of(fits: Mapping[str, Fit], chosen: str = "") -> dict[str, str]:
     """A sentence for each way in which these nodes differ, which are all that could run some work. Its key is the part
     that stays the same if further nodes differ in this way."""
-    best = min((fit.grade for fit in fits.values()), default=Grade.SAME)
+    ranks = _ranks(fits, chosen)
+    best = min(ranks.values(), default=Grade.SAME)
     alike: dict[str, list[str]] = {}
     for name, fit in sorted(fits.items(), key=lambda each: (-each[1].grade, each[0])):
         if fit.grade:
@@ -178,7 +192,7 @@ def notes_of(fits: Mapping[str, Fit]) -> dict[str, str]:
         mend = f'to use your versions, add --environment here (in Python: environment="here"), or run there: {install}'
         if fit.grade < Grade.OTHER:
             outcome, advice = "the work runs there all the same", ""
-        elif fit.grade > best:
+        elif ranks[names[0]] > best:
             outcome, advice = "the work runs elsewhere", f"; to run it anywhere, add --environment node; {mend}"
         else:
             outcome, advice = "no node fits better, so the work runs there", f"; {mend}"

@@ -6,7 +6,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
 from meshflow.protocol.software import FITS_BUILD, Grade
 
-Grades = Mapping[NodeId, int]
+Grades = Mapping[NodeId, float]
 """Those of the nodes that are known not to fit."""
 
 _MARK = " (on nodes that fit) "

@@ -103,6 +103,13 @@ class FolderCheck:
         may_miss = outcome.state is State.FAILED and _MISSING.search(summary)
         found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder}
+        if may_miss and not uses and os.path.isdir(chosen):  # It has started there.
+            is_relative = _NO_RELATIVE_FILE.match(summary)
+            return (
+                replace(outcome, reason=with_note(outcome.reason, f"relative paths start at {chosen}"))
+                if is_relative
+                else outcome
+            )
         users = (uses or may_miss) and (chosen or self._folder_of(run, ask))
         if not users or os.path.realpath(users) == self._folder:
             return outcome

@@ -21,7 +21,10 @@ from meshflow.interpreter.loaded_modules import INSTALLED
 if TYPE_CHECKING:  # The other Python may not have its packages yet.
     from meshflow.protocol.profile import Interpreter
 
-_LINKED = ("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "fsspec", "s3fs", "paramiko", "redis")
+_LINKED = (
+    *("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "redis"),
+    *("fsspec", "s3fs", "paramiko", "nbclient", "ipykernel", "joblib", "dask"),
+)
 
 _START = """\
 import gc

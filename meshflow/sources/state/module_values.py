@@ -11,16 +11,15 @@ process, such as a cache, stays.
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import reduce
 from importlib import import_module
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from meshflow.interpreter import user_code
+from meshflow.interpreter import misfit, user_code
 from meshflow.interpreter.import_hooks import when_imported
-from meshflow.interpreter.loaded_modules import variable
 from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, random_streams
@@ -38,10 +37,8 @@ ENVIRONMENT = "__environ__"
 COMPUTED = "__computed__"
 """Stands for a variable of a module that names those which its import has computed, and the script has left alone."""
 
-versions: Sequence[tuple[str, str]] = ()
-"""The packages with which the submitter has imported the modules. With others, a module keeps what it computes."""
-
 _CONTAINERS = (list, dict, set, deque)
+_SCALARS = (bool, int, float, str)
 _MISSING = object()
 
 
@@ -181,9 +178,7 @@ def _share_units(module: ModuleType) -> None:
 def _apply_to(module: ModuleType, *, is_early: bool = False) -> None:
     """Set the values of a module; if `is_early`, only the plain ones."""
     values = _values(module.__name__)
-    if COMPUTED in values and any(
-        variable(sys.modules.get(name), "__version__") not in (None, text) for name, text in versions
-    ):
+    if COMPUTED in values and misfit.other_versions():  # The module keeps what it has computed with these.
         own = pickler.loads(values[COMPUTED].pickled)
         values = {name: value for name, value in values.items() if name not in own}
     for key in [key for key in _applied if key[0] == module.__name__ and key[1] not in values]:
@@ -198,7 +193,15 @@ def _apply_to(module: ModuleType, *, is_early: bool = False) -> None:
                 if value.is_needed:
                     raise
             else:
+                if type(original) in _SCALARS and not value.is_new and original != current:
+                    _warn_if_other_versions(f"{module.__name__}.{name}")
                 _applied[module.__name__, name] = value, original if known is None else known[1], current
+
+
+def _warn_if_other_versions(name: str) -> None:
+    """Nobody knows whether a program has set this variable, or its module has computed it."""
+    if others := misfit.other_versions():
+        print(f"note: {name} has the value of your program, although this process has {others}", file=sys.stderr)
 
 
 def _values(module: str) -> dict[str, Value]:
