@@ -1,6 +1,7 @@
 """What a released MeshFlow has stored is there for today's."""
 
 import gzip
+import platform
 import sys
 import tarfile
 from pathlib import Path
@@ -107,3 +108,16 @@ def test_store_of_format_7_is_fully_readable(make_mesh: MakeMesh) -> None:
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True), (1, 3))
+
+
+def test_store_of_format_8_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """Its last task has an environment without packages, and lacked the file `lamp` in the folder of its node."""
+    mesh = mesh_with(make_mesh, "b45024b")
+    failed = mesh.client().run()
+    assert "dark" in printed(failed)
+    assert "relative paths" in failed.notes[0]
+
+    mesh.write("lamp", "on")
+    if (sys.version_info[:2], platform.machine()) == ((3, 11), "x86_64"):  # Those of its lock.
+        again = failed.retry(same_code=True)
+        assert (finish(again), again.result(), "dark" in printed(again)) == (State.COMPLETED, [-1, 1, 3], False)
