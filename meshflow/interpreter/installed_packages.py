@@ -121,7 +121,9 @@ def package_folders() -> Iterator[str]:
 
 
 def _has_packages(folder: str) -> bool:
-    return is_installed(f"{folder}/") and not is_standard(folder)
+    """Folders within packages are none of them: setuptools and installed scripts put their own on the path."""
+    is_inner = is_installed(f"{os.path.dirname(folder)}/") and not folder.endswith(INSTALLED)
+    return is_installed(f"{folder}/") and not is_inner and not is_standard(folder)
 
 
 def is_standard(folder: str) -> bool:
