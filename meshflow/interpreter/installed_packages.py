@@ -57,7 +57,7 @@ def installed() -> Installed:
     return _installed(tuple(map(stamp, package_folders())))
 
 
-@lru_cache(maxsize=4)
+@lru_cache(maxsize=16)
 def _installed(stamps: tuple[Stamp, ...]) -> Installed:
     versions, metadata, modules = {PYTHON_PACKAGE: PYTHON}, dict[str, str](), frozenset[str]()
     for folder, changed_ns in reversed(stamps):
@@ -78,6 +78,17 @@ def _listing(folder: str, _changed_ns: int) -> tuple[list[tuple[str, str, str]],
     matches = [_METADATA.fullmatch(entry) for entry in entries if entry.endswith("-info")]
     stems = [entry.partition(".")[0] for entry in entries if "." not in entry or entry.endswith((".py", ".so"))]
     return [(_normal(each[1]), each[2] or "", each[0]) for each in matches if each], stems
+
+
+def version_in(folder: str, module: str) -> str:
+    """The version of the distribution in a folder that has this top-level module; empty: there is none."""
+    return _version_in(stamp(folder), module)
+
+
+@lru_cache(maxsize=1024)
+def _version_in(folder: Stamp, module: str) -> str:
+    there = _installed((folder,))
+    return next((there.versions[name] for name in _distributions_of(module, there)), "")
 
 
 def _normal(name: str) -> str:

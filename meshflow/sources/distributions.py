@@ -15,6 +15,8 @@ from functools import lru_cache
 from importlib.machinery import ModuleSpec, all_suffixes
 from typing import NamedTuple
 
+from meshflow.interpreter.installed_packages import version_in
+
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
 _MODULE = re.compile(r"=[ \t]*([\w.]+)")
@@ -46,9 +48,9 @@ class Distribution(NamedTuple):
         return [module for group, lines in groups if group not in _COMMANDS for module in _MODULE.findall(lines)]
 
 
-def installed(folders: Sequence[str] | None = None) -> Iterator[Distribution]:
-    """The distributions in these folders; None: on `sys.path`."""
-    for entry in sys.path if folders is None else folders:
+def installed() -> Iterator[Distribution]:
+    """The distributions on `sys.path`."""
+    for entry in sys.path:
         with suppress(OSError):
             yield from _in_folder(os.path.abspath(entry), os.stat(entry or ".").st_mtime_ns)
 
@@ -56,14 +58,11 @@ def installed(folders: Sequence[str] | None = None) -> Iterator[Distribution]:
 def version_of(package: str, folders: Sequence[str]) -> str:
     """The version of the package that would be imported from these folders, as its installer has noted it, or else as
     its text says; empty: it is unknown."""
-    entries = (f"\n{package}/", f"\n{package}.")
     for folder in folders if package.isidentifier() else ():
         if not any(os.access(f"{folder}/{package}{end}", os.F_OK) for end in ("/__init__.py", *all_suffixes())):
             continue
-        for each in sorted(installed([folder]), key=lambda each: each.name != package.lower()):
-            listed = f"\n{_read_text(os.path.join(each.folder, 'RECORD'))}"
-            if each.name == package.lower() or any(map(listed.__contains__, entries)):
-                return os.path.splitext(os.path.basename(each.folder))[0].partition("-")[2].partition("-py")[0]
+        if noted := version_in(folder, package):
+            return noted
         found = _VERSION.search(_read_text(f"{folder}/{package}/__init__.py") + _read_text(f"{folder}/{package}.py"))
         return found[1] if found else ""
     return ""

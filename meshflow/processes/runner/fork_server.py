@@ -54,6 +54,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.profile import Interpreter
 from meshflow.protocol.structs import msgspec
+from meshflow.sources.distributions import version_of
 from meshflow.system import out_of_memory, process_tree
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.reaper import SPARED
@@ -156,6 +157,8 @@ def _import(imports: Imports, control: socket.socket) -> None:
                 if reason := preloader.add(name):
                     report("left out", reason)
             stamps = preloader.finish()
+            for name in {name.partition(".")[0] for name in imports.modules} - sys.stdlib_module_names:
+                version_of(name, sys.path)  # Each task process would have to look for it.
         report("ready", *stamps)
     except (preload.ImportRefused, OSError, ValueError) as problem:
         with suppress(OSError):  # The node is gone.
