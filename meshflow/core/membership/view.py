@@ -56,7 +56,7 @@ def is_acceptable(record: Member) -> bool:
 def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
-    texts += tuple(f"{host} " for host in record.further_hosts)
+    texts += (record.software, *(f"{host} " for host in record.further_hosts))
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     for pool in record.pools:
