@@ -61,7 +61,7 @@ class Environments:
         Raises:
             UsageError: it cannot be locked.
         """
-        if name == NODE:
+        if name == NODE or _is_drawing.get():
             return Setting(is_anywhere=True)
         if (name, runs_functions) not in self.locks:
             from meshflow.environments.locks import lock  # Most work declares none.
@@ -91,6 +91,7 @@ class Environments:
 
 
 _chosen: ContextVar[Environments | None] = ContextVar("environments")
+_is_drawing = ContextVar("is_drawing", default=False)
 
 
 def for_run(given: "str | os.PathLike[str] | None") -> Environments:
@@ -107,6 +108,16 @@ def packing_with(environments: Environments | None) -> Iterator[None]:
         yield
     finally:
         _chosen.reset(token)
+
+
+@contextmanager
+def drawing() -> Iterator[None]:
+    """Workflows that are packed in this block will not run, so no installer is asked and no lock is written."""
+    token = _is_drawing.set(True)
+    try:
+        yield
+    finally:
+        _is_drawing.reset(token)
 
 
 def chosen() -> Environments:

@@ -1,6 +1,7 @@
 """The example programs, each as its story says it is run; and what a type checker says of a program of a user."""
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -141,6 +142,14 @@ def test_simulate_reads(environment: dict[str, str], tmp_path: Path) -> None:
     lines = output([str(PROGRAMS / "simulate_reads.py"), "A"], environment, tmp_path)
     assert (len(lines), lines[0]) == (5, "A has C at 1371")
     assert (tmp_path / "reads/A.fq.gz").is_file()
+
+
+def test_three_environments(environment: dict[str, str], tmp_path: Path) -> None:
+    """`tests/libraries` runs it. Its drawing needs no installer, and writes no lock."""
+    project = shutil.copytree(PROGRAMS, tmp_path / "project")
+    lines = output(["-m", "meshflow", "graph", "three_environments.py"], environment | {"PATH": ""}, project)
+    assert lines[1:4] == ["  old", "  new", "  spread  after old, new"]
+    assert not list(project.glob("*lock"))
 
 
 def test_with_mesh(environment: dict[str, str], tmp_path: Path) -> None:

@@ -62,8 +62,11 @@ def graph(reference: str, pairs: tuple[str, ...], form: str, output_file: IO[str
 
 
 def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str, Drawing]:
+    from meshflow.packing import environments
+
     try:
-        submission = load_submission(config, reference, pairs, may_connect=False)
+        with environments.drawing():
+            submission = load_submission(config, reference, pairs, may_connect=False)
     except WorkflowNotFound as missing:
         if pairs or not _RUN.fullmatch(reference):
             raise
