@@ -51,7 +51,7 @@ def large_run(mesh: RealMesh, gate: str = "") -> RunHandle:
 
 def size_of(mesh: RealMesh) -> int:
     """Bytes of the embedded store."""
-    (path,) = (mesh.folder / "state").rglob("store.sqlite")
+    (path,) = (mesh.folder / "state").glob("*/store.sqlite")
     return path.stat().st_size
 
 

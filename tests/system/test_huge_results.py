@@ -112,7 +112,7 @@ def test_call_without_lease_returns_result_over_message_limit(client: Client) ->
 def test_result_over_blob_limit_reaches_next_task_without_store(mesh: RealMesh) -> None:
     run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
     assert run.result() == checksum(BEYOND_BLOB)
-    assert sum(path.stat().st_size for path in (mesh.folder / "state").rglob("store.*")) < BEYOND_MESSAGE
+    assert sum(path.stat().st_size for path in (mesh.folder / "state").glob("*/store.*")) < BEYOND_MESSAGE
 
 
 @pytest.mark.parametrize("way", ["task to task", "call to call"])

@@ -79,7 +79,7 @@ def refused_append_counts(mesh: RealMesh) -> dict[str, int]:
 
 def log_entries(mesh: RealMesh, run: str) -> list[Entry]:
     """The log of a run, from the file of the embedded store."""
-    (path,) = (mesh.folder / "state").rglob("store.sqlite")
+    (path,) = (mesh.folder / "state").glob("*/store.sqlite")
     store = SqliteStore(path)
     (batches,) = store.perform([ReadLog(RunId(run), max_bytes=2**40)])
     store.close()

@@ -53,7 +53,7 @@ COUNT = round(SLOTS / TASK_S * (BEFORE_S + AWAY_S + AFTER_S))
 @contextmanager
 def locked(mesh: RealMesh) -> Iterator[None]:
     """Another process holds the locks of the embedded store, and the lock of SQLite beside them."""
-    (path,) = (mesh.folder / "state").rglob("store.sqlite")
+    (path,) = (mesh.folder / "state").glob("*/store.sqlite")
     with path.with_name(path.name + ".lock").open("a") as turn:
         fcntl.flock(turn, fcntl.LOCK_EX)
         connection = sqlite3.connect(path, timeout=PATIENCE_S, isolation_level=None)
@@ -66,7 +66,7 @@ def locked(mesh: RealMesh) -> Iterator[None]:
 @contextmanager
 def gone(mesh: RealMesh) -> Iterator[None]:
     """The file of the embedded store is not where it was."""
-    (path,) = (mesh.folder / "state").rglob("store.sqlite")
+    (path,) = (mesh.folder / "state").glob("*/store.sqlite")
     path.rename(path.with_name("elsewhere"))
     yield
     path.with_name("elsewhere").rename(path)

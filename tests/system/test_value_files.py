@@ -24,7 +24,7 @@ SIZE = 20_000_000
 
 
 def files(state: Path) -> list[Path]:
-    return list(state.rglob("store.sqlite.values/*"))
+    return list(state.glob("*/store.sqlite.values/*"))
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def test_a_file_serves_a_retry_outlives_the_first_run_and_comes_back_from_a_back
     broken.unlink()
     again = first.retry()
     assert (again.result(), made_count(mesh), len(files(state))) == (checksum(SIZE), 1, 1)
-    assert sum(each.stat().st_size for each in state.rglob("store.sqlite*")) < SIZE // 4
+    assert sum(each.stat().st_size for each in state.glob("*/store.sqlite*")) < SIZE // 4
 
     assert mesh.cli("store", "backup", "saved").returncode == 0
     assert mesh.cli("gc", "--older-than", "0s").returncode == 0
@@ -76,7 +76,7 @@ def test_a_result_waits_for_room_on_a_full_disk(make_mesh: MakeMesh, disk: Path)
     mesh = started(make_mesh(environment={"MESHFLOW_STATE_DIR": str(disk / "state")}))
     path = flow(mesh, SIZE, result="make()")
     runs = [mesh.submit(path)]
-    assert (finish(runs[0]), len(files(disk))) == (State.COMPLETED, 1)
+    assert (finish(runs[0]), len(files(disk / "state"))) == (State.COMPLETED, 1)
     (ballast := disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - SIZE // 2))
     runs.append(mesh.submit(path))
     eventually(lambda: "the disk is full; make room" in mesh.logs(), "the node says why")
