@@ -13,6 +13,7 @@ from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import FLOWS
 from meshflow.network.folder import find_key, runtime_folder, state_folder
 from meshflow.network.mesh_key import MeshKey
+from meshflow.network.remote_host import is_added
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.requests import CreateRun, ListRuns
@@ -161,7 +162,7 @@ class StoreAdmin:
                 f"the nodes use the store {holders[0].store}; type this on host {holders[0].host}, with the same "
                 "settings or --store as its node"
             )
-        if self._members or location.generation or self._settings.mesh.join:
+        if self._members or location.generation or self._settings.mesh.join or is_added(self._state):
             raise UsageError("the store of this mesh is on another host; type this there")
 
     def _check_movable(self) -> None:

@@ -1,42 +1,43 @@
-"""`up HOST...`: checks hosts, and starts a node on each. Each host has one ssh connection and one thread, so one that
-fails or is slow harms no other.
+"""`up`: checks hosts, and starts a node on each; without names, on all hosts of the roster (`roster.py`).
 
-Invariant: a host is noted in the state folder before anything is written there, and until all of it is removed. So
-`down` finds what an interrupted command has left.
+Invariants:
+1. A host is in the roster before anything is written there, and until all of it is removed. So `down` finds what an
+   interrupted command has left.
+2. Of two keys of one mesh, the later one holds. So a host that has missed a change revives no revoked key.
 """
 
+import getpass
 import os
 import shlex
-import socket
 import sys
-import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from itertools import chain
-from pathlib import Path
-from typing import TypeVar
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 from meshflow.config.config import Config, store_url
 from meshflow.environments.packages import requirements
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages, succession
+from meshflow.machines import environment, node_process, packages, roster, succession
+from meshflow.machines.kept_node import changed, option_value, start_node
 from meshflow.machines.local_node import (
     LocalNode,
     ensure_local_node,
     is_loopback,
-    local_command,
-    local_options,
+    local_folder,
+    local_name,
+    local_words,
     loopback_refusal,
-    option_value,
+    member_at,
 )
-from meshflow.machines.ssh import find_environment, folder_on, open_session
+from meshflow.machines.ssh import find_environment
+from meshflow.machines.visits import Visit, keys_in, on_all, on_each, other_hosts, spread_roster
 from meshflow.network.address import Address, parse_address
 from meshflow.network.folder import runtime_folder, state_path
-from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
+from meshflow.network.problems import WrongKey
+from meshflow.network.ssh import SshError, SshSession, check_host
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.replicas import SET_PREFIX
@@ -46,11 +47,10 @@ from meshflow.store.open import is_mongo
 from meshflow.version import BUILD, __version__
 from meshflow.views.replicas import missing_majority
 
-T = TypeVar("T")
-
 Notify = Callable[[str], None]
 """Tells the user of progress, or warns. Any thread may call it."""
 
+_NODE = ("-P", "-m", "meshflow", "node")
 _JOIN_S = 15.0
 _POLL_S = 0.05
 
@@ -86,52 +86,6 @@ class HostNode(Struct):
     is_new: bool
 
 
-def host_note(mesh: str, host: str) -> Path:
-    """The file that notes a host. It has the path of a Python there."""
-    return _notes(mesh) / quote(host, safe="")
-
-
-def noted_hosts(mesh: str) -> list[str]:
-    """The hosts on which `up` may have left something."""
-    return sorted(unquote(path.name) for path in _notes(mesh).glob("*"))
-
-
-def meant_hosts(mesh: str, hosts: Sequence[str]) -> list[str]:
-    """The hosts as they are noted, for names that may lack the user.
-
-    Raises:
-        UsageError: a text is not the name of a host.
-    """
-    for host in hosts:
-        check_host(host)
-    noted = noted_hosts(mesh)
-    meant = [[each for each in noted if host in (each, each.rpartition("@")[2])] or [host] for host in hosts]
-    return [*chain(*meant)]
-
-
-def _notes(mesh: str) -> Path:
-    return state_path(mesh, os.environ) / "up" / "hosts"
-
-
-def on_each(hosts: Iterable[str], function: Callable[[str], T]) -> dict[str, T | MeshflowError]:
-    """The result of a function for all hosts at the same time, or its error. Ctrl-C does not wait for the threads."""
-    results: dict[str, T | MeshflowError] = {host: MeshflowError(f"{host}: no result") for host in hosts}
-
-    def call(host: str) -> None:
-        try:
-            results[host] = function(host)
-        except (MeshflowError, OSError) as problem:
-            results[host] = problem if isinstance(problem, SshError) else MeshflowError(f"{host}: {problem}")
-
-    threads = [threading.Thread(target=call, args=(host,), daemon=True) for host in results]
-    with prompts_in_turn():
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-    return results
-
-
 def status_at(config: Config, address: str) -> NodeStatus | None:
     """The state of the node at this address. None: no node with the key of this host answers."""
     with closing(open_mesh(config.settings, address)) as mesh:
@@ -142,29 +96,110 @@ def status_at(config: Config, address: str) -> NodeStatus | None:
 def start_hosts(
     config: Config, request: Request, notify: Notify
 ) -> tuple[LocalNode | None, Mapping[str, HostNode | MeshflowError]]:
-    """Start the nodes that are missing, and wait until they are members. The node here is None if no host has passed
-    its checks.
+    """Start the nodes that are missing, and wait until they are members. The node here is None if no host that was
+    named has passed its checks.
 
     Raises: as `ensure_local_node`.
     """
-    with ExitStack() as sessions:
+    mesh = config.settings.mesh.name
+    before = roster.read(mesh)
+    with ExitStack() as opened:
 
-        def check(name: str) -> _Host:
-            session = sessions.enter_context(closing(open_session(name, request.python)))
-            return _Host(session, config, request, notify)
+        def check(host: str) -> _Host:
+            return _Host(Visit(mesh, host, opened, request.python), config, request, notify)
 
-        checked = on_each(request.hosts, check)
-        hosts = {name: each for name, each in checked.items() if isinstance(each, _Host)}
-        failed = {name: each for name, each in checked.items() if isinstance(each, MeshflowError)}
-        if failed and not hosts:
+        def find(host: str) -> _Host | Member | None:
+            return _find_host(config, host, opened, notify)
+
+        found = {**on_each(request.hosts, check)} if request.hosts else on_all(mesh, find)
+        hosts = {host: each for host, each in found.items() if isinstance(each, _Host)}
+        failed = {host: each for host, each in found.items() if isinstance(each, MeshflowError)}
+        if request.hosts and not hosts:
             return None, failed
+        _take_later_keys(mesh, [each.visit for each in hosts.values()], notify)
         addresses = [each.address for each in hosts.values() if each.address]
         toward = min(addresses, key=lambda each: (is_loopback(each), ":" in each), default="")
         local = ensure_local_node(config, request.local_words, toward)
-        results = {**failed, **on_each(hosts, lambda name: hosts[name].start(local))}
+        if found:
+            _note_local(mesh, local.member, [*found])
+
+        def join(host: str) -> HostNode:
+            if isinstance(each := found[host], Member):
+                return HostNode(_await_member(config, each.address, local) or _refuse_apart(each), is_new=False)
+            return hosts[host].start(local)
+
+        results = on_each([host for host, each in found.items() if isinstance(each, _Host | Member)], join)
+        visits = {host: each.visit for host, each in hosts.items() if each.visit.belongs}
+        on_each(visits, lambda host: visits[host].tell_hosts())
+    if roster.read(mesh) != before:
+        told = {each.name for each in visits.values()}
+        spread_roster(
+            mesh, [host for host, name in other_hosts(mesh).items() if name not in told and host not in failed]
+        )
     if problem := _store_problem(config, local.member):
         notify(f"warning: {problem}")
-    return local, {name: results[name] for name in request.hosts}
+    return local, {host: (failed | results)[host] for host in found if host in failed | results}
+
+
+def _find_host(config: Config, host: str, opened: ExitStack, notify: Notify) -> "_Host | Member | None":
+    """A host of the roster, or its node if that answers, which needs no login. None: it is not to have one."""
+    mesh, hint = config.settings.mesh.name, f"type there: meshflow up; if it is gone: meshflow down --forget {host}"
+    name = other_hosts(mesh)[host]
+    try:
+        for address in roster.read(mesh)[name]["addresses"][:1]:
+            if member := member_at(config, address):
+                return member
+    except WrongKey:
+        hint = "its node refuses the key of this host; if that was changed meanwhile, type there: meshflow up"
+    except MeshflowError:
+        pass
+    try:
+        visit = Visit(mesh, host, opened)
+    except SshError as problem:
+        problem.hint = hint
+        raise
+    if not visit.belongs and not visit.session.call(node_process.addresses, mesh):
+        notify(f"warning: {host} has left the mesh, or lost its files; to add it again: meshflow up {host}")
+        roster.forget(mesh, [name])
+        return None
+    if "--lifetime" in visit.kept["node"].get("options", ()):  # It was lent for one time.
+        return None
+    return _Host(visit, config, Request(()), notify)
+
+
+def _take_later_keys(mesh: str, visits: Sequence[Visit], notify: Notify) -> None:
+    own = roster.survey(mesh, folder := local_folder(mesh))
+    known = [each for each in visits if each.belongs and each.name in other_hosts(mesh).values()]
+    latest = max(known, key=lambda each: each.kept["keys_at"], default=None)
+    if latest and own["node"] and latest.kept["keys_at"] > own["keys_at"] and not keys_in(own) & keys_in(latest.kept):
+        roster.give_keys(folder, own["node"], latest.kept["keys"], latest.kept["keys_at"])
+        notify(f"the key of the mesh was changed while this host was away; it now has that of {latest.host}")
+
+
+def _note_local(mesh: str, member: Member, hosts: Sequence[str]) -> None:
+    """Hosts that are named with a user have other accounts than this one."""
+    entry = roster.entry_for(name := local_name(mesh))
+    user = f"{getpass.getuser()}@" if name.startswith("@") and any("@" in host for host in hosts) else ""
+    python = node_process.noted(local_folder(mesh)).get("python", sys.executable)
+    roster.add(mesh, {name: {"word": user + entry["word"], "python": python, "addresses": [*member.addresses]}})
+
+
+def _await_member(config: Config, address: str, local: LocalNode) -> Member | None:
+    """The node at this address, when it answers this host, and the node here knows it. None: this does not happen."""
+    give_up_at = time.monotonic() + _JOIN_S
+    while (status := status_at(config, address)) is not None and time.monotonic() < give_up_at:
+        if status.member.is_draining:
+            raise UsageError("its node is draining; repeat this when it has ended")
+        here = status_at(config, local.member.address)
+        known = (here.member, *here.members) if here else ()
+        if any(each.id == status.member.id and each.status is Status.ALIVE for each in known):
+            return status.member
+        time.sleep(_POLL_S)
+    return None
+
+
+def _refuse_apart(member: Member) -> Member:
+    raise UsageError(f"its node at {member.address} runs, but has not met the one here; see why: meshflow doctor")
 
 
 def _store_problem(config: Config, member: Member) -> str:
@@ -182,7 +217,7 @@ def planned_commands(config: Config, request: Request) -> list[str]:
     """What `start_hosts` would run. This asks no host, so what only a host knows is in capitals."""
     mesh = config.settings.mesh.name
     seeds = sorted((entry.address for entry in runtime_folder(mesh, os.environ).peers()), key=is_loopback)
-    commands = [] if seeds else [shlex.join(local_command(config, request.local_words))]
+    commands = [] if seeds else [shlex.join([sys.executable, *_NODE, *local_words(config, request.local_words)])]
     for host in request.hosts:
         folder = f"STATE-FOLDER/up/nodes/{quote(host, safe='')}"
         python = environment.python_in(folder) if request.installs else request.python or sys.executable
@@ -190,14 +225,13 @@ def planned_commands(config: Config, request: Request) -> list[str]:
             install = ["uv", "pip", "install", "--python", python, "--no-deps", *requirements()]
             commands.append(shlex.join(["ssh", host, shlex.join(install)]))
         places = ["--bind", "ADDRESS-THERE", "--join", seeds[0] if seeds else "ADDRESS-HERE:PORT"]
-        command = _node_command(python, mesh, request, host, places, folder)
+        command = [python, *_NODE, *_new_words(mesh, request.name_on(host), places, folder), *request.words]
         commands.append(shlex.join(["ssh", host, shlex.join(command)]))
-    return commands
+    return commands + [f"# on {host}: the node that it has kept" for host in other_hosts(mesh) if not request.hosts]
 
 
-def _node_command(python: str, mesh: str, request: Request, host: str, places: Sequence[str], folder: str) -> list[str]:
-    command = [python, "-P", "-m", "meshflow", "node", "--mesh", mesh, "--name", request.name_on(host)]
-    return [*command, *places, "--key-file", f"{folder}/mesh.key", *request.words]
+def _new_words(mesh: str, name: str, places: Sequence[str], folder: str) -> list[str]:
+    return ["--mesh", mesh, "--name", name, *places, "--key-file", f"{folder}/mesh.key"]
 
 
 def install_on(session: SshSession, folder: str, base: str, notify: Notify) -> str:
@@ -216,20 +250,30 @@ class _Host:
         SshError: it has no fitting Python.
     """
 
-    def __init__(self, session: SshSession, config: Config, request: Request, notify: Notify) -> None:
-        self._session, self._config, self._request, self._notify = session, config, request, notify
-        self._name, self._mesh = session.host, config.settings.mesh.name
-        self._folder = folder_on(session, self._mesh)
-        self.address = session.call(node_process.ssh_address)
+    def __init__(self, visit: Visit, config: Config, request: Request, notify: Notify) -> None:
+        self.visit, self._config, self._request, self._notify = visit, config, request, notify
+        self._session, self._name, self._mesh, self._folder = visit.session, visit.host, visit.mesh, visit.folder
+        self._kept = visit.kept["node"] if visit.belongs else {}
+        self._options = changed(self._kept.get("options", ()), request.words)
+        self.address = self._session.call(node_process.ssh_address)
         """The address at which ssh has reached it; empty: unknown."""
         self._nodes = self._running_nodes()
+        if visit.name.startswith("@") and "words" not in self._kept and not self._nodes:
+            raise UsageError("an older version has started its node; type there: meshflow up")
         self._python = "" if self._nodes or request.installs else self._check(request.python)
+        visit.learn_hosts()
+        if self._kept.get("address") and visit.name in other_hosts(self._mesh).values():
+            self._note([self._kept["address"]])  # The node here may have to look for it.
+
+    def _note(self, addresses: Sequence[str]) -> None:
+        python = self._python or self._request.python or self._kept.get("python", "")
+        roster.add(self._mesh, {self.visit.name: {"word": self._name, "python": python, "addresses": [*addresses]}})
 
     def _running_nodes(self) -> list[str]:
         own = self._session.call(node_process.running, self._folder)
         if own is None or not own["address"]:  # `node_process.start` waits for one that is starting.
             return [] if own else self._session.call(node_process.addresses, self._mesh)
-        if own["options"] != [*self._request.words] and self._request.words:
+        if own["options"] != changed(own["options"], self._request.words):
             self._notify(f"warning: the node of {self._name} keeps its options; first: meshflow down {self._name}")
         return [own["address"]]
 
@@ -251,20 +295,39 @@ class _Host:
         Raises:
             MeshflowError: it does not start or join. A node that was started is then stopped.
         """
+        if self._kept and not keys_in(self.visit.kept) & keys_in({"keys": local.key_file.read_text("utf-8")}):
+            self._give_keys(local)
         if nodes := self._nodes or self._running_nodes():  # It may be this host.
-            return HostNode(self._member_among(nodes, local), is_new=False)
-        places = self._places(local)
-        note = host_note(self._mesh, self._name)
-        node_process.create(str(note.parent))
-        note.write_text(self._python or self._request.python)
+            member = self._member_among(nodes, local)
+            if self._kept and (self.visit.name in roster.read(self._mesh) or not self.visit.name.startswith("@")):
+                self._note(member.addresses)
+            return HostNode(member, is_new=False)
+        words = self._words(local)
+        self._note(roster.read(self._mesh).get(self.visit.name, {}).get("addresses", ()))
         try:
-            return HostNode(self._await_member(self._start_node(local, places), local), is_new=True)
+            member = self._await_member(self._start_node(local, words), local)
         except MeshflowError:
             with suppress(SshError):
                 self._session.call(node_process.stop, self._folder)
-                self._session.call(node_process.remove, self._folder, self._mesh)
-                note.unlink()
+                if not self._kept:
+                    self._session.call(node_process.remove, self._folder, self._mesh)
+                    roster.forget(self._mesh, [self.visit.name])
             raise
+        self._note(member.addresses)
+        self.visit.belongs = True
+        return HostNode(member, is_new=True)
+
+    def _give_keys(self, local: LocalNode) -> None:
+        keys, keys_at = local.key_file.read_text("utf-8"), local.key_file.stat().st_mtime
+        self._session.call(roster.give_keys, self._folder, self._kept, keys, keys_at)
+        give_up_at = time.monotonic() + _JOIN_S
+        while self._nodes and status_at(self._config, self._nodes[0]) is None and time.monotonic() < give_up_at:
+            time.sleep(_POLL_S)  # A node reads its key file once a second.
+
+    def _words(self, local: LocalNode) -> list[str]:
+        name = self._request.name_on(self._name)
+        words = self._kept.get("words") or _new_words(self._mesh, name, self._places(local), self._folder)
+        return changed(words, [*self._options, *(["--name", name] if self._request.name else [])])
 
     def _member_among(self, addresses: Sequence[str], local: LocalNode) -> Member:
         here = status_at(self._config, local.member.address)
@@ -278,7 +341,7 @@ class _Host:
                 return self._await_member(address, local)
         raise UsageError(
             f"it has a node at {addresses[0]} that cannot be reached from here, or is of another mesh with the name "
-            f"{self._mesh!r}; end that node (meshflow down {self._name}, if up has started it), or use another --mesh"
+            f"{self._mesh!r}; end that node (there: meshflow down, if up has started it), or use another --mesh"
         )
 
     def _places(self, local: LocalNode) -> list[str]:
@@ -294,34 +357,30 @@ class _Host:
             own = Address("::" if own.is_ipv6 else "0.0.0.0", own.port)
         return ["--bind", str(own), "--join", str(seed)]
 
-    def _start_node(self, local: LocalNode, places: Sequence[str]) -> str:
-        python, request = self._python or self._install(), self._request
+    def _start_node(self, local: LocalNode, words: Sequence[str]) -> str:
+        python = self._python or self._install()
         if self._session.call(node_process.kills_at_logout):
             self._notify(
                 f"warning: {self._name} ends the processes of users who log out (KillUserProcesses), so its node may "
                 "end with this command; run it there as a service: meshflow deploy systemd"
             )
-        command = _node_command(python, self._mesh, request, self._name, places, self._folder)
-        variables, keys = _shared_settings(self._config, request.local_words), local.key_file.read_text("utf-8")
-        note = {"options": [*request.words], "origin": socket.gethostname()}
-        return self._session.call(node_process.start, self._folder, self._mesh, command, variables, keys, note)
+        if not self._kept:
+            self._session.call(node_process.forget, self._folder)
+        self._give_keys(local)
+        self.visit.tell_hosts()
+        variables = self._kept.get("variables", {})
+        if "--join" in words and (self._request.hosts or not variables):
+            variables |= _shared_settings(self._config, self._request.local_words)
+        return start_node(self._session.call, self._mesh, self._folder, python, words, self._options, variables)
 
     def _install(self) -> str:
         self._session.call(succession.tidy_environments, self._folder)
         return self._check(install_on(self._session, self._folder, self._request.python, self._notify))
 
     def _await_member(self, address: str, local: LocalNode) -> Member:
-        """Both nodes answer this host, and the one here knows the other."""
-        give_up_at = time.monotonic() + _JOIN_S
-        while (status := status_at(self._config, address)) is not None and time.monotonic() < give_up_at:
-            if status.member.is_draining:
-                raise UsageError(f"its node is draining; repeat this after: meshflow down {self._name}")
-            here = status_at(self._config, local.member.address)
-            known = (here.member, *here.members) if here else ()
-            if any(each.id == status.member.id and each.status is Status.ALIVE for each in known):
-                return status.member
-            time.sleep(_POLL_S)
-        if status is None and not self._session.call(node_process.wait, self._folder, 0.0):
+        if member := _await_member(self._config, address, local):
+            return member
+        if status_at(self._config, address) is None and not self._session.call(node_process.wait, self._folder, 0.0):
             raise UsageError(
                 f"its node at {address} cannot be reached from here; with a firewall, open a port on all hosts, and "
                 "name it: --bind ADDRESS:PORT"
@@ -329,15 +388,16 @@ class _Host:
         raise UsageError(f"its node has not joined the mesh: {self._session.call(node_process.log_end, self._folder)}")
 
 
-def _shared_settings(config: Config, local_words: Sequence[str]) -> dict[str, str]:
+def _shared_settings(config: Config, typed: Sequence[str]) -> dict[str, str]:
     """The variables for the settings that all nodes must have in common. Arguments would show a password."""
-    settings = config.settings
-    url = option_value([*local_words, *local_options(settings.mesh.name)], "--store") or store_url(settings.store)
+    settings, node = config.settings, node_process.noted(local_folder(config.settings.mesh.name))
+    url = option_value([*typed, *node.get("options", ())], "--store") or store_url(settings.store)
     is_shared = is_mongo(url) and not any(name in url for name in ("localhost", "127.0.0.1", "[::1]"))
     variables = {
         "MESHFLOW_STORE__URL": url if is_shared else "",
         "MESHFLOW_MESH__PRESET": settings.mesh.preset,
         "MESHFLOW_LIMITS__MAX_MESSAGE_BYTES": str(settings.limits.max_message_bytes),
     }
+    variables |= node.get("variables", {}) if "--join" in node.get("words", ()) else {}  # It was given these itself.
     # Hosts may share a settings file that has the address of another.
     return {name: value for name, value in variables.items() if value} | {"MESHFLOW_MESH__ADVERTISE": ""}

@@ -1,19 +1,21 @@
 """The node on the host where `up` is typed, which the nodes of other hosts join."""
 
+import operator
 import os
 import socket
 import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
+from urllib.parse import unquote
 
 from meshflow.config.config import Config, store_url
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.machines import node_process
+from meshflow.machines import environment, node_process, roster
+from meshflow.machines.kept_node import changed, option_value, start_node
 from meshflow.network.address import Address, NoAddress, advertised_address, parse_address, resolve
-from meshflow.network.folder import find_key, runtime_folder, share_key, state_folder, state_path
+from meshflow.network.folder import find_key, runtime_folder, share_key, shared_key_path, state_folder, state_path
 from meshflow.network.remote_host import up_nodes
-from meshflow.passwords import hide_passwords
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
@@ -37,14 +39,14 @@ class LocalNode(Struct):
     """The port that the user has chosen, probably for a firewall; 0: none."""
 
 
-def option_value(words: Sequence[str], option: str) -> str:
-    """The word after this option; empty: it is not there."""
-    return words[words.index(option) + 1] if option in words else ""
-
-
 def local_folder(mesh: str) -> str:
-    """The folder of the node that `up` starts here."""
-    return node_process.folder_of(mesh, f"@{socket.gethostname()}")
+    """The folder of the node that `up` starts on this host, wherever that is typed."""
+    return node_process.folder_for(mesh, f"@{socket.gethostname()}")
+
+
+def local_name(mesh: str) -> str:
+    """The name of this host in the roster."""
+    return os.path.basename(local_folder(mesh))
 
 
 def other_local_hosts(mesh: str) -> list[str]:
@@ -53,23 +55,38 @@ def other_local_hosts(mesh: str) -> list[str]:
     return sorted(path.name.removeprefix("@") for path in own.parent.glob("@*") if path != own)
 
 
-def key_note(mesh: str) -> Path:
-    """This file exists if it was `up` that made the key permanent."""
-    return state_path(mesh, os.environ) / "up" / "made-key"
-
-
 def is_loopback(address: str) -> bool:
     """Whether only one host can reach this address."""
     return resolve(parse_address(address, 0)).is_loopback
 
 
-def local_command(config: Config, words: Sequence[str] = (), toward: str = "") -> list[str]:
-    """The command for a node here, with the arguments of `ensure_local_node`."""
-    command = [sys.executable, "-P", "-m", "meshflow", "node", "--mesh", config.settings.mesh.name]
-    command += ["--config", str(config.path.absolute())] if config.path else []
-    command += ["--key-file", config.settings.mesh.key_file] if config.settings.mesh.key_file else []
-    command += [] if config.settings.node.name or "--name" in words else ["--name", socket.gethostname()]
-    return [*command, *([] if "--bind" in words else _place(config.settings.mesh.bind, toward)), *words]
+def local_words(config: Config, typed: Sequence[str] = (), toward: str = "") -> list[str]:
+    """All options for a node here, with the arguments of `ensure_local_node`."""
+    mesh, folder = config.settings.mesh, local_folder(config.settings.mesh.name)
+    node = node_process.noted(folder)
+    if not local_name(mesh.name).startswith("@"):
+        return changed(node.get("words") or _words_of_added_node(mesh.name, folder), typed)
+    name = [] if config.settings.node.name else ["--name", socket.gethostname()]
+    toward = toward or "".join(parse_address(each).host for each in _peers(mesh.name)[:1] if not is_loopback(each))
+    words = node.get("words") or ["--mesh", mesh.name, *name, *_place(mesh.bind, toward)]
+    settings = {"--config": config.path and config.path.absolute(), "--key-file": mesh.key_file, "--bind": mesh.bind}
+    words = changed(words, [word for option, value in settings.items() if value for word in (option, str(value))])
+    return changed(words, changed(node.get("options", ()), typed))
+
+
+def _words_of_added_node(mesh: str, folder: str) -> list[str]:
+    """The release before has noted only the chosen options. With any `--join`, a node begins no store."""
+    node = node_process.noted(folder)
+    own, name = parse_address(node["address"] or _ANY, 0), unquote(local_name(mesh)).rpartition("@")[2]
+    seed = own
+    with suppress(MeshflowError):
+        seed = resolve(Address(node["origin"], own.port))
+    places = ["--bind", own.host, "--join", [*_peers(mesh), str(seed)][0], "--key-file", f"{folder}/mesh.key"]
+    return ["--mesh", mesh, "--name", name, *places, *node["options"]]
+
+
+def _peers(mesh: str) -> list[str]:
+    return [at for name, entry in roster.read(mesh).items() if name != local_name(mesh) for at in entry["addresses"]]
 
 
 def _place(bind: str, toward: str) -> list[str]:
@@ -87,37 +104,48 @@ def _bind(toward: str) -> str:
 
 def ensure_local_node(config: Config, words: Sequence[str] = (), toward: str = "") -> LocalNode:
     """A node of this host that other hosts can reach. If there is none, one is started, and stays when this process
-    ends. `words` are its options; empty: those of the one that has died. `toward` is the numeric address of a host that
-    will join. The node listens on all interfaces, and the one that leads there has its main address, which is all that
-    replicas use.
+    ends. It is the one that this host has kept, if any, and `words` change its options. `toward` is the numeric address
+    of a host that will join. The node listens on all interfaces, and the one that leads there has its main address,
+    which is all that replicas use.
 
     Raises:
         UsageError: the nodes of this host listen only on loopback, and nobody has asked for this.
         MeshflowError: the node does not start.
     """
-    mesh = config.settings.mesh
-    words, runtime = words or local_options(mesh.name), runtime_folder(mesh.name, os.environ)
+    mesh, runtime = config.settings.mesh, runtime_folder(config.settings.mesh.name, os.environ)
+    options, all_words = changed(local_options(mesh.name), words), local_words(config, words, toward)
     addresses = sorted((entry.address for entry in runtime.peers()), key=is_loopback)
     if not addresses and (process := node_process.running(local_folder(mesh.name))) and process["address"]:
         addresses = [process["address"]]  # Its session had another runtime folder, or a logout has removed it.
     if not addresses:
-        _check_store_is_here(config, words)
-    asked = option_value(words, "--bind") or mesh.bind or toward
-    if addresses and is_loopback(addresses[0]) and not (asked and is_loopback(asked)):
+        _check_store_is_here(config, all_words)
+    asked = option_value(options, "--bind") or mesh.bind or toward
+    if addresses and is_loopback(addresses[0]) and not (asked and is_loopback(asked)) and "--join" not in all_words:
         raise loopback_refusal(toward)
     state = state_folder(mesh.name, os.environ)
-    key = find_key(runtime, state, mesh.key_file)
+    key = find_key(runtime, state, option_value(all_words, "--key-file"))
     if not key.is_shared:
         key = share_key(runtime, state)
-        node_process.create(str(key_note(mesh.name).parent))
-        key_note(mesh.name).touch()
-    address = addresses[0] if addresses else _start(mesh.name, local_command(config, words, toward), words)
+        node_process.create(str(node_process.key_note(mesh.name).parent))
+        node_process.key_note(mesh.name).touch()
+    elif key.path == runtime.key_path:  # This link is lost at a reboot.
+        all_words += ["--key-file", os.path.realpath(key.path)]
+    address = addresses[0] if addresses else _start(mesh.name, all_words, options)
+    if (member := member_at(config, address)) is None:
+        raise UsageError("the node of this host is about to leave; repeat this when it has")
+    port = parse_address(address).port
+    fixed_port = parse_address(option_value(all_words, "--bind") or _ANY, 0).port or port * (port < _FIRST_FREE_PORT)
+    return LocalNode(member, key.path, not addresses, fixed_port)
+
+
+def member_at(config: Config, address: str) -> Member | None:
+    """The node at this address; None: it is draining.
+
+    Raises: as `Mesh.connect`.
+    """
     with closing(open_mesh(config.settings, address)) as connection:
         connection.connect()
-        member = next((each for each in connection.living() if each.address == address), None)
-    if member is None or member.is_draining:
-        raise UsageError("the node of this host is about to leave; repeat this when it has")
-    return LocalNode(member, key.path, not addresses, _fixed_port(config, words, parse_address(address).port))
+        return next((each for each in connection.living() if each.address == address and not each.is_draining), None)
 
 
 def _check_store_is_here(config: Config, words: Sequence[str]) -> None:
@@ -132,6 +160,12 @@ def _check_store_is_here(config: Config, words: Sequence[str]) -> None:
             with suppress(NoMesh), closing(open_mesh(config.settings, node["address"])) as connection:
                 connection.connect()
                 raise UsageError(text.format(node["host"], f"add --join {node['address'].removeprefix('tcp://')}"))
+    if not node_process.noted(local_folder(mesh.name)) and not shared_key_path(state).exists():
+        for node in up_nodes(state):
+            raise UsageError(
+                f"this state folder has the node of {node['host']}, and this host is not of its mesh; on a host of "
+                f"that mesh, type: meshflow up {socket.gethostname()}; or use another --mesh"
+            )
     if (store := state / EMBEDDED_FILE).exists() and not own_file(store).exists():
         advice = f"use another --mesh; if that host is gone for good: rm {mark_of(store)}"
         raise UsageError(text.format(owner_of(store), advice))
@@ -140,12 +174,6 @@ def _check_store_is_here(config: Config, words: Sequence[str]) -> None:
 def local_options(mesh: str) -> list[str]:
     """The options with which `up` has started the node here."""
     return [*node_process.noted(local_folder(mesh)).get("options", ())]
-
-
-def _fixed_port(config: Config, words: Sequence[str], port: int) -> int:
-    mesh = config.settings.mesh
-    bind = option_value([*words, *local_options(mesh.name)], "--bind") or mesh.bind or _ANY
-    return parse_address(bind, 0).port or (port if port < _FIRST_FREE_PORT else 0)
 
 
 def loopback_refusal(toward: str = "") -> UsageError:
@@ -159,14 +187,14 @@ def loopback_refusal(toward: str = "") -> UsageError:
     )
 
 
-def _start(mesh: str, command: list[str], words: Sequence[str]) -> str:
-    folder, variables, url = local_folder(mesh), {}, option_value(words, "--store")
-    if hide_passwords(url) != url:  # Other users of this host see the arguments.
-        command, variables = [word for word in command if word not in ("--store", url)], {"MESHFLOW_STORE__URL": url}
-    note = {"options": [*words], "origin": socket.gethostname()}
+def _start(mesh: str, words: Sequence[str], options: Sequence[str]) -> str:
+    """The first host uses the Python of the command; the others keep the one that was found or installed for them."""
+    folder, node = local_folder(mesh), node_process.noted(local_folder(mesh))
+    kept = [] if local_name(mesh).startswith("@") else [node.get("python", ""), environment.python_in(folder)]
+    python = next(filter(os.path.exists, kept), sys.executable)
     try:
-        return node_process.start(folder, mesh, command, variables, "", note)
+        return start_node(operator.call, mesh, folder, python, words, options, node.get("variables", {}))
     except (RuntimeError, OSError) as problem:
-        node_process.stop(folder)
-        node_process.remove(folder, mesh)
+        if not node:
+            node_process.remove(folder, mesh, keeps_roster=True)
         raise MeshflowError(f"on this host, {problem}") from None

@@ -1,12 +1,12 @@
 """A node that outlives the command that starts it. All that belongs to it is in one folder below the state folder:
 
-    up/nodes/<name>/process.json   the process, from where and with which options it was started, and its successor
+    up/nodes/<name>/process.json   the process, all that is needed to start it again, and its successor
     up/nodes/<name>/node.log       and node.log.1 (`logger.py`)
-    up/nodes/<name>/mesh.key       on other hosts
+    up/nodes/<name>/mesh.key       on hosts that were added from another
     up/nodes/<name>/environment/   after `up --install`
 
-Hosts may share their state folder, so each has a `name` of its own. This module runs here and on other hosts, under
-the rules of `network/remote_host.py`.
+Hosts may share their state folder, so each has a `name` of its own: `@` and the name of the first host, or the word by
+which a host was added. This module runs here and on other hosts, under the rules of `network/remote_host.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -29,9 +30,22 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from meshflow.network.remote_host import nodes, read_process, runtime_folders, start_time, state_folder
+from meshflow.network.remote_host import (
+    is_running,
+    nodes,
+    own_node,
+    read_process,
+    runtime_folders,
+    start_time,
+    state_folder,
+)
 
 LOG_VARIABLE = "_MESHFLOW_LOG"
+SUCCESSION_VARIABLE = "_MESHFLOW_SUCCEEDS"
+"""In JSON: the process id of the node before and its start time, its port, and the addresses of other members."""
+
+INHERITED = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
+"""The variables that a node keeps, beside those of MeshFlow."""
 
 _START_S = 120.0
 """The time for a node to begin to listen. Its Python may be on a slow network file system."""
@@ -45,11 +59,22 @@ def folder_of(mesh: str, name: str) -> str:
     return str(state_folder(mesh) / "up" / "nodes" / name)
 
 
+def folder_for(mesh: str, name: str) -> str:
+    """The same, unless this host has its node under another name."""
+    folder = folder_of(mesh, name)
+    return folder if noted(folder) and not name.startswith("@") else own_node(state_folder(mesh)).get("folder", folder)
+
+
 def create(folder: str) -> None:
     """Make a folder and those above it, closed to other users."""
     for each in (*reversed(Path(folder).parents), Path(folder)):
         if not each.is_dir():
             each.mkdir(0o700, exist_ok=True)
+
+
+def key_note(mesh: str) -> Path:
+    """This file exists if it was `up` that made the key permanent."""
+    return state_folder(mesh) / "up" / "made-key"
 
 
 def noted(folder: str) -> dict[str, Any]:
@@ -61,8 +86,28 @@ def noted(folder: str) -> dict[str, Any]:
 
 def note_process(folder: str, process: dict[str, Any]) -> None:
     """Replace what `noted` returns. The folder must be `locked`."""
-    Path(folder, "process.new").write_text(json.dumps(process))
-    Path(folder, "process.new").replace(Path(folder, "process.json"))
+    write_durably(Path(folder, "process.json"), json.dumps(process))
+
+
+def forget(folder: str) -> None:
+    """Let the next node of this folder inherit nothing from the last."""
+    if not running(folder):
+        with suppress(FileNotFoundError):
+            Path(folder, "process.json").unlink()
+
+
+def write_durably(path: Path, text: str) -> None:
+    """Replace a private file, so that it is whole also after a loss of power."""
+    descriptor, draft = tempfile.mkstemp(prefix=".", dir=path.parent)
+    with open(descriptor, "w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(descriptor)
+    os.replace(draft, path)
+    with suppress(OSError), ExitStack() as opened:  # Some file systems cannot do this, and need not.
+        descriptor = os.open(path.parent, os.O_RDONLY)
+        opened.callback(os.close, descriptor)
+        os.fsync(descriptor)
 
 
 @contextmanager
@@ -78,17 +123,19 @@ def locked(folder: str) -> Iterator[None]:
 def running(folder: str) -> dict[str, Any] | None:
     """The same; None: the node does not run."""
     process = noted(folder)
-    return process if process.get("born") and start_time(process["pid"]) == process["born"] else None
+    return process if is_running(process) else None
 
 
 def addresses(mesh: str) -> list[str]:
     """The addresses of all nodes of this host. Containers may see the files and processes of each other."""
-    return [entry["address"] for entry in nodes(mesh) if _is_own(urlsplit(entry["address"]).hostname or "")]
+    return [entry["address"] for entry in nodes(mesh) if is_own(urlsplit(entry["address"]).hostname or "")]
 
 
-def _is_own(host: str) -> bool:
+def is_own(host: str, port: int = 0) -> bool:
+    """Whether a node of this host could listen there."""
     with suppress(OSError), socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
-        probe.bind((host, 0))
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind((host, port))
         return True
     return False
 
@@ -106,7 +153,7 @@ def route_to(hosts: list[str], port: int) -> tuple[str, str]:
     Raises:
         RuntimeError: there is no such connection.
     """
-    reasons = dict.fromkeys((host for host in hosts if host == hosts[0] or not _is_own(host)), "timed out")
+    reasons = dict.fromkeys((host for host in hosts if host == hosts[0] or not is_own(host)), "timed out")
     give_up_at = time.monotonic() + _CONNECT_S
     with ExitStack() as opened, selectors.DefaultSelector() as pending:
         for host in reasons:
@@ -132,28 +179,52 @@ def route_to(hosts: list[str], port: int) -> tuple[str, str]:
     )
 
 
-def start(
-    folder: str, mesh: str, command: list[str], variables: dict[str, str], keys: str, note: dict[str, Any]
-) -> str:
-    """Start a node in a session of its own, unless it runs. `keys` is the text for its key file; empty: it needs none.
-    `note` has its `options` and the host of its `origin`. Returns its address when it listens.
+def start(folder: str, mesh: str, command: list[str], note: dict[str, Any], peers: list[str]) -> str:
+    """Start a node in a session of its own, unless it runs. `note` is kept for the next start, and has its `variables`.
+    The node has the port and the surroundings of the one before, and contacts `peers`. Returns its address when it
+    listens.
 
     Raises:
-        RuntimeError: it has ended; the message has the end of its log.
+        RuntimeError: it has ended; the message has the end of its log. What was noted before is noted again.
     """
     with locked(folder):
-        process = running(folder)
-        if process is None:
-            if keys:
-                with open(Path(folder, "mesh.key"), "w", opener=_open_private) as file:
-                    file.write(keys)
-            pid = detach(folder, command, {**os.environ, **variables}, None)
-            process = {**note, "pid": pid, "born": start_time(pid), "address": "", "host": socket.gethostname()}
-            process["temporary"] = os.path.abspath(os.environ.get("TMPDIR") or "/tmp")
+        process = earlier = noted(folder)
+        if not is_running(earlier):
+            variables = {**_environment(earlier.get("environment", {})), **note.get("variables", {})}
+            cwd = earlier["working_folder"] if os.path.isdir(earlier.get("working_folder", "")) else os.getcwd()
+            order = json.dumps([0, "", _free_port(earlier.get("address", "")), peers])
+            pid = detach(folder, command, {**variables, SUCCESSION_VARIABLE: order}, cwd)
+            process = {**note, **surroundings(variables, cwd), "pid": pid, "born": start_time(pid), "address": ""}
+            process.update(host=socket.gethostname(), temporary=os.path.abspath(os.environ.get("TMPDIR") or "/tmp"))
             note_process(folder, process)
-        process["address"] = process["address"] or _await_address(folder, mesh, process["pid"])
+        try:
+            process["address"] = process["address"] or _await_address(folder, mesh, process["pid"])
+        except RuntimeError:
+            stop(folder)
+            note_process(folder, earlier or process)
+            raise
         note_process(folder, process)
     return str(process["address"])
+
+
+def surroundings(variables: dict[str, str], cwd: str) -> dict[str, Any]:
+    """What is noted of the variables and the folder of a node, because the next start may be one by cron."""
+    names = [name for name in variables if name in INHERITED or name.startswith("MESHFLOW_")]
+    kept = {name: variables[name] for name in names if name != "MESHFLOW_RUNTIME_DIR"}
+    return {"environment": kept, "working_folder": cwd}
+
+
+def _environment(kept: dict[str, str]) -> dict[str, str]:
+    """The present variables, and the kept ones that they lack. New folders of `PATH` come before the kept ones."""
+    folders = kept["PATH"].split(":") if "PATH" in kept else []
+    new = [each for each in os.get_exec_path() if each not in folders]
+    return {**kept, **os.environ, "PATH": ":".join(new + folders)}
+
+
+def _free_port(address: str) -> int:
+    """The port of an address; 0: it has none, or another program has taken it."""
+    port = urlsplit(address).port or 0
+    return port if is_own("::" if "[" in address else "0.0.0.0", port) else 0
 
 
 def _open_private(path: str, flags: int) -> int:
@@ -218,13 +289,18 @@ def stop(folder: str) -> None:
     raise RuntimeError("the node does not end, although it was killed; it may wait for a file system")
 
 
-def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
+def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = False) -> bool:
     """Remove the folder of a node that has ended, and what the last node of a host leaves. `is_last`: the mesh has no
     other node. Returns whether the folder was there."""
     was_there, state = os.path.isdir(folder), state_folder(mesh)
     temporary = noted(folder).get("temporary")
     if was_there:
         shutil.rmtree(folder)
+    if was_there and not keeps_roster and not [*state.glob("up/nodes/*")]:
+        shutil.rmtree(state / "up" / "hosts", ignore_errors=True)
+    if is_last and os.path.exists(key_note(mesh)):
+        for path in filter(os.path.exists, (state / "mesh.key", key_note(mesh))):
+            os.unlink(path)
     if (was_there or is_last) and not nodes(mesh):
         for runtime in (each for each in runtime_folders(mesh) if not _has_other_hosts(each)):
             shutil.rmtree(runtime, ignore_errors=True)
@@ -240,7 +316,7 @@ def remove(folder: str, mesh: str, is_last: bool = False) -> bool:
             for certificate in state.glob("store-*.pem"):  # They open the replicas, and follow from the key.
                 with suppress(FileNotFoundError):
                     certificate.unlink()
-    for parent in (state / "up" / "nodes", state / "up", state, state.parent):
+    for parent in (state / "up" / "nodes", state / "up" / "hosts", state / "up", state, state.parent):
         _remove_if_empty(parent)
     return was_there
 

@@ -19,8 +19,8 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NO_NODE
 from meshflow.machines import node_process, succession
-from meshflow.machines.hosts import Notify, Request, install_on, meant_hosts, noted_hosts, on_each
-from meshflow.machines.ssh import folder_on, open_session
+from meshflow.machines.hosts import Notify, Request, install_on
+from meshflow.machines.visits import Visit, meant_hosts, on_each, other_hosts
 from meshflow.network import remote_host
 from meshflow.network.address import parse_address
 from meshflow.passwords import hide_passwords
@@ -79,7 +79,7 @@ class Restart:
         """The turns, and the errors of hosts that have none. The user is told of the nodes that stay."""
         asked = self._request.hosts
         turns = [] if asked else self._turns(_HERE, socket.gethostname(), operator.call, {})
-        found = on_each(meant_hosts(self._name, asked) if asked else noted_hosts(self._name), self._turns_on)
+        found = on_each(meant_hosts(self._name, asked) if asked else other_hosts(self._name), self._turns_on)
         turns += [turn for each in found.values() if isinstance(each, list) for turn in each]
         for member in () if asked else self._unvisited.values():
             advice = "it ends by itself" if member.is_guest else "type there: meshflow up --restart"
@@ -87,8 +87,8 @@ class Restart:
         return turns, {host: each for host, each in found.items() if isinstance(each, MeshflowError)}
 
     def _turns_on(self, host: str) -> list[Turn]:
-        session = self._opened.enter_context(closing(open_session(host, self._request.python)))
-        folder, python = folder_on(session, self._name), self._request.python
+        visit = Visit(self._name, host, self._opened, self._request.python)
+        session, folder, python = visit.session, visit.folder, self._request.python
         if self._request.installs and session.call(node_process.running, folder):
             python = install_on(session, f"{folder}/{succession.INSTALLED}{time.time_ns()}", python, self._notify)
         name = session.call(succession.host_name)

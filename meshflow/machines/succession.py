@@ -20,11 +20,17 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from meshflow.machines.node_process import LOG_VARIABLE, detach, locked, note_process, noted, running
+from meshflow.machines.node_process import (
+    LOG_VARIABLE,
+    SUCCESSION_VARIABLE,
+    detach,
+    locked,
+    note_process,
+    noted,
+    running,
+    surroundings,
+)
 from meshflow.network.remote_host import start_time, state_folder
-
-VARIABLE = "_MESHFLOW_SUCCEEDS"
-"""In JSON: the process id of the node and its start time, its port, and the addresses of other members."""
 
 INSTALLED = "installed-"
 """The beginning of the folders with an environment that was made while a node used the one before."""
@@ -101,10 +107,13 @@ def start_successor(launch: dict[str, Any], pid: int, port: int, seeds: list[str
     with locked(folder):
         process = running(folder) or {"pid": pid, "born": born}
         if not _has_successor(folder):
-            variables = {**launch["variables"], VARIABLE: json.dumps([pid, born, port, seeds])}
+            variables = {**launch["variables"], SUCCESSION_VARIABLE: json.dumps([pid, born, port, seeds])}
             command = [*launch["python"], "-m", "meshflow", *launch["words"]]
             new = detach(folder, command, variables, launch["working_folder"])
             process["successor"] = {"pid": new, "born": start_time(new)}
+            if "options" in process:  # `up` has started the node, and starts it again as its successor.
+                kept = surroundings(variables, launch["working_folder"])
+                process["successor"].update(kept, python=command[0], words=launch["words"][1:])
             note_process(folder, process)
     return int(process["successor"]["pid"])
 
@@ -117,8 +126,8 @@ def end_successor(folder: str) -> None:
 
 
 def succeed(order: str) -> tuple[int, list[str]]:
-    """In the successor, with the text of `VARIABLE`: drain the node, and wait for its end. Returns its port, and the
-    addresses to contact."""
+    """In the successor, with the text of `SUCCESSION_VARIABLE`: drain the node, and wait for its end. Returns its port,
+    and the addresses to contact."""
     pid, born, port, seeds = json.loads(order)
     if born and start_time(pid) == born:
         with suppress(ProcessLookupError):

@@ -2,21 +2,18 @@
 
 import operator
 import os
-import shlex
-import socket
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 from meshflow.config.config import Config
-from meshflow.errors import MeshflowError
-from meshflow.machines import node_process, succession
-from meshflow.machines.hosts import Notify, host_note, meant_hosts, noted_hosts, on_each, status_at
-from meshflow.machines.local_node import key_note, local_folder, other_local_hosts
-from meshflow.machines.ssh import folder_on, open_session
-from meshflow.network.folder import runtime_folder, shared_key_path, state_path
-from meshflow.network.remote_host import up_nodes
+from meshflow.errors import MeshflowError, UsageError
+from meshflow.machines import node_process, roster, succession
+from meshflow.machines.hosts import Notify, status_at
+from meshflow.machines.local_node import local_folder, local_name, other_local_hosts
+from meshflow.machines.visits import Visit, meant_hosts, on_all, on_each, other_hosts, spread_roster
+from meshflow.network.folder import state_path
 from meshflow.network.ssh import SshError
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Status
@@ -24,7 +21,11 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.views.replicas import missing_majority
 
-STOPPED, HAD_ENDED, NOT_STARTED = "stopped", "had ended", "has nothing from up"
+STOPPED, HAD_ENDED, NOT_STARTED, FORGOTTEN = "stopped", "had ended", "has nothing from up", "forgotten"
+HERE = "here"
+
+Outcomes = dict[str, str | MeshflowError]
+"""What has become of the node of each host. An error says what remains."""
 
 _SAVE_S = 300.0
 """The time for a node without tasks to save its values, and to hand over its runs and its replica."""
@@ -35,81 +36,132 @@ _NO_STORE_S = 2.0
 _POLL_S = 0.5
 
 
+def is_added_host(mesh: str) -> bool:
+    """Whether the mesh was begun on another host."""
+    own, firsts = local_name(mesh), [name for name in roster.read(mesh) if name.startswith("@")]
+    return not own.startswith("@") or (bool(firsts) and own not in firsts)
+
+
 class Teardown:
-    """Stops nodes of the mesh of these settings. With `at_once`, their running tasks do not finish."""
+    """Stops nodes of the mesh of these settings. With `at_once`, their running tasks do not finish. With `forgets`,
+    hosts that cannot be reached leave the roster too.
 
-    def __init__(self, config: Config, notify: Notify, *, at_once: bool = False) -> None:
-        self._config, self._notify, self._at_once = config, notify, at_once
+    Its methods raise MeshflowError if the node here does not end.
+    """
+
+    def __init__(self, config: Config, notify: Notify, *, at_once: bool = False, forgets: bool = False) -> None:
+        self._config, self._notify, self._at_once, self._forgets = config, notify, at_once, forgets
         self._mesh = config.settings.mesh.name
+        self._folder, self._name = local_folder(self._mesh), local_name(self._mesh)
 
-    def stop_hosts(self, hosts: Sequence[str]) -> dict[str, str | MeshflowError]:
-        """What has become of the node of each host, whose user may be left out. An error says what remains.
+    def stop_hosts(self, hosts: Sequence[str]) -> Outcomes:
+        """Let these hosts leave the mesh, which goes on. Their users may be left out, and this host may be among them.
 
         Raises:
             UsageError: a text is not the name of a host.
         """
-        return on_each(meant_hosts(self._mesh, hosts), self._stop_host)
+        before = roster.read(self._mesh)
+        own, meant = before.get(self._name, {}).get("word"), meant_hosts(self._mesh, hosts)
+        with ExitStack() as opened:
+            outcomes = on_each([each for each in meant if each != own], lambda host: self._leave(host, opened))
+        if own in meant:
+            return outcomes | self.leave()
+        if gone := [*(before.keys() - roster.read(self._mesh).keys())]:
+            spread_roster(self._mesh, other_hosts(self._mesh), gone)
+        return outcomes
 
-    def _stop_host(self, host: str) -> str:
-        note = host_note(self._mesh, host)
-        try:
-            with closing(open_session(host, note.read_text() if note.exists() else "")) as session:
-                folder = folder_on(session, self._mesh)
-                outcome = STOPPED if self._stop(host, folder, session.call) else HAD_ENDED
-                outcome = outcome if session.call(node_process.remove, folder, self._mesh) else NOT_STARTED
-        except SshError as problem:
-            if note.exists():
-                problem.hint = (
-                    f"its node, key and log may remain; repeat this when it is back. If it is gone for good: rm {note}"
-                )
-            else:
-                pools = sorted(path.name for path in state_path(self._mesh, os.environ).glob("pools/*"))
-                known = (("pools", pools), ("hosts", noted_hosts(self._mesh)))
-                problem.hint = "; ".join(f"the {kind} of up are: {', '.join(names)}" for kind, names in known if names)
-            raise
-        note.unlink(missing_ok=True)
-        return outcome
+    def leave(self) -> Outcomes:
+        """Let this host leave the mesh, which goes on."""
+        self._check_store_stays(self._folder, operator.call)
+        was_running = self._stop_local()
+        if os.path.isdir(self._folder) and (others := other_hosts(self._mesh)):
+            spread_roster(self._mesh, others, [self._name])
+            self._notify(
+                f"the mesh goes on with {', '.join(others)}; to stop all of it, type on one: meshflow down --all"
+            )
+        roster.forget(self._mesh, [self._name])
+        return self._remove_local(was_running, is_last=False, keeps_roster=False)
 
-    def stop_local(self) -> str:
-        """Stop the node that `up` has started here. If the mesh has no other, remove the key that `up` has made.
-
-        Raises:
-            MeshflowError: the node does not end.
-        """
-        folder, state = local_folder(self._mesh), state_path(self._mesh, os.environ)
+    def stop_all(self) -> Outcomes:
+        """Stop the nodes of all hosts, last that of the first host, which has the store. If the mesh has no other
+        node, remove the key that `up` has made."""
+        with ExitStack() as opened:
+            found = on_all(self._mesh, lambda host: self._visit(host, opened))
+            visits = {host: each for host, each in found.items() if isinstance(each, Visit)}
+            outcomes: Outcomes = {host: each for host, each in found.items() if not isinstance(each, Visit)}
+            firsts = [host for host, each in visits.items() if each.name.startswith("@")]
+            outcomes |= on_each([each for each in visits if each not in firsts], lambda host: self._end(visits[host]))
+            is_last = not other_hosts(self._mesh) and not self._has_other_nodes(self._folder, operator.call)
+            was_running = self._stop_local()
+            outcomes |= on_each(firsts, lambda host: self._end(visits[host], may_be_last=True))
         for host in (others := other_local_hosts(self._mesh)):
             self._notify(f"up has also started a node on {host}; to stop it, type there: meshflow down")
-        is_last = not (others or noted_hosts(self._mesh) or self._has_other_nodes(folder))
+        if not (is_left := any(isinstance(each, MeshflowError) for each in outcomes.values())):
+            roster.forget(self._mesh, [self._name])
+        return outcomes | self._remove_local(was_running, is_last=is_last and not others, keeps_roster=is_left)
+
+    def _visit(self, host: str, opened: ExitStack) -> Visit | str:
         try:
-            outcome = STOPPED if self._stop("this host", folder, operator.call) else HAD_ENDED
-        except RuntimeError as problem:
-            raise MeshflowError(f"on this host, {problem}") from None
-        outcome = outcome if os.path.isdir(folder) else NOT_STARTED
-        if is_last and key_note(self._mesh).exists():
-            shared_key_path(state).unlink(missing_ok=True)
-            key_note(self._mesh).unlink()
-        with suppress(OSError):
-            host_note(self._mesh, "any").parent.rmdir()
-        node_process.remove(folder, self._mesh, is_last)
+            visit = Visit(self._mesh, host, opened)
+        except SshError as problem:
+            if (name := other_hosts(self._mesh).get(host)) and self._forgets:
+                roster.forget(self._mesh, [name])
+                return FORGOTTEN
+            pools = sorted(path.name for path in state_path(self._mesh, os.environ).glob("pools/*"))
+            known = (("pools", pools), ("hosts", other_hosts(self._mesh)))
+            problem.hint = (
+                "its node, key and log may remain; repeat this when it is back. If it is gone for good, add --forget"
+                if name
+                else "; ".join(f"the {kind} of up are: {', '.join(names)}" for kind, names in known if names)
+            )
+            raise
+        visit.learn_hosts()
+        return visit
+
+    def _leave(self, host: str, opened: ExitStack) -> str:
+        if isinstance(visit := self._visit(host, opened), str):
+            return visit
+        self._check_store_stays(visit.folder, visit.session.call)
+        return self._end(visit)
+
+    def _end(self, visit: Visit, *, may_be_last: bool = False) -> str:
+        call, names = visit.session.call, [visit.name, other_hosts(self._mesh).get(visit.host, visit.name)]
+        is_last = may_be_last and len(other_hosts(self._mesh)) == 1 and not self._has_other_nodes(visit.folder, call)
+        outcome = NOT_STARTED
+        if visit.belongs or not call(node_process.noted, visit.folder):  # Otherwise another mesh has it by now.
+            outcome = STOPPED if self._stop(visit.host, visit.folder, call) else HAD_ENDED
+            call(roster.forget, self._mesh, names)
+            outcome = outcome if call(node_process.remove, visit.folder, self._mesh, is_last) else NOT_STARTED
+        roster.forget(self._mesh, names)
         return outcome
 
-    def advice(self) -> str:
-        """What to do about a node that this command does not stop."""
-        for node in up_nodes(state_path(self._mesh, os.environ)):
-            if node["host"] == socket.gethostname() != node["origin"]:
-                command = shlex.join(["meshflow", "down", node["word"]])
-                return f"up has started the node of this host from {node['origin']}; type there: {command}"
-        return "down stops only what up has started from this host; other nodes leave by: meshflow stop NODE"
+    def _stop_local(self) -> bool:
+        try:
+            return self._stop("this host", self._folder, operator.call)
+        except RuntimeError as problem:
+            raise MeshflowError(f"on this host, {problem}") from None
 
-    def _has_other_nodes(self, folder: str) -> bool:
-        own = socket.gethostname(), node_process.noted(folder).get("pid")
-        if not os.path.isdir(folder) and not key_note(self._mesh).exists():
+    def _remove_local(self, was_running: bool, *, is_last: bool, keeps_roster: bool) -> Outcomes:
+        was_there = node_process.remove(self._folder, self._mesh, is_last, keeps_roster)
+        return {HERE: STOPPED if was_running else HAD_ENDED} if was_there else {}
+
+    def _check_store_stays(self, folder: str, call: Callable[..., Any]) -> None:
+        process = call(node_process.running, folder)
+        if process and process["address"] and (status := status_at(self._config, process["address"])):
+            others = [each for each in status.members if each.status is Status.ALIVE and each.id != status.member.id]
+            nodes = [each for each in others if not each.is_keeper]
+            if status.member.has_store and nodes and not any(each.has_store for each in nodes):
+                raise UsageError("the other hosts need its store; to stop them all: meshflow down --all")
+
+    def _has_other_nodes(self, folder: str, call: Callable[..., Any]) -> bool:
+        process = call(node_process.noted, folder)
+        if not process and not node_process.key_note(self._mesh).exists():
             return True
-        if not runtime_folder(self._mesh, os.environ).peers():
+        if not (addresses := call(node_process.addresses, self._mesh)):
             return False
-        with suppress(NoMesh), closing(open_mesh(self._config.settings)) as mesh:
+        with suppress(NoMesh), closing(open_mesh(self._config.settings, addresses[0])) as mesh:
             answering = [report.member for report in mesh.nodes() if report.state == "alive"]
-            return any((each.host, each.pid) != own and not each.is_keeper for each in answering)
+            return any(each.address != process.get("address") and not each.is_keeper for each in answering)
         return True
 
     def _stop(self, host: str, folder: str, call: Callable[..., Any]) -> bool:

@@ -13,6 +13,7 @@ Processes that find files of a killed node delete them.
 In the state folder, beside the embedded store:
 
     mesh.key          the key of a mesh that is shared with other hosts; created on request
+    up/               what `meshflow up` keeps: `machines/node_process.py` and `machines/roster.py`
     pools/<name>/     the output of a pool's jobs, and the file `addresses`: where to listen, and the nodes to join
 
 Files always appear complete, so several processes may start at the same time.
@@ -250,15 +251,23 @@ def shared_key_path(state: Path) -> Path:
     return state / _KEY_FILE
 
 
+def _kept_key_path(state: Path) -> Path:
+    if not os.path.exists(state / "up"):
+        return shared_key_path(state)
+    from meshflow.network.remote_host import up_keys  # Most commands start without its imports.
+
+    return [*up_keys(state), shared_key_path(state)][0]
+
+
 def find_key(runtime: RuntimeFolder, state: Path, key_file: str = "") -> FoundKey:
-    """The key in `key_file`; otherwise the one that `share_key` has stored; otherwise the one of this host's mesh,
-    which is created if necessary.
+    """The key in `key_file`; otherwise that of the node of `up`; otherwise the one that `share_key` has stored;
+    otherwise the one of this host's mesh, which is created if necessary.
 
     Raises:
         BadFolder: the runtime folder is needed and cannot be used.
         BadKey, UnsafeKeyFile: there is a key file, and it cannot be used.
     """
-    shared = Path(key_file) if key_file else shared_key_path(state)
+    shared = Path(key_file) if key_file else _kept_key_path(state)
     if key_file or os.path.exists(shared):  # `Path.exists` raises an error if the folder is not readable.
         return FoundKey(read_keys(shared), shared, is_shared=True)
     return FoundKey(runtime.keys(), runtime.key_path, is_shared=runtime.key_path.is_symlink())
@@ -272,9 +281,11 @@ def share_key(runtime: RuntimeFolder, state: Path) -> FoundKey:
         BadFolder: one of the folders cannot be used.
         BadKey, UnsafeKeyFile: there is a key file, and it cannot be used.
     """
-    path = shared_key_path(state)
+    path = _kept_key_path(state)
     try:
-        return FoundKey(create_key_file(path, runtime.keys()), path, is_shared=True)
+        return FoundKey(
+            read_keys(path) if path.exists() else create_key_file(path, runtime.keys()), path, is_shared=True
+        )
     except OSError as problem:
         raise BadFolder(state, str(problem.strerror), STATE_VARIABLE) from problem
 

@@ -82,7 +82,7 @@ class KeyRing:
     def _stamps(self) -> tuple[_Stamp, ...]:
         if self._key_file:
             return (_stamp(Path(self._key_file)),)
-        return _stamp(shared_key_path(self._state)), _stamp(self._runtime.key_path)
+        return (*map(_stamp, (shared_key_path(self._state), self._runtime.key_path, self.found.path)),)
 
 
 def _stamp(path: Path) -> _Stamp:

@@ -109,7 +109,16 @@ def runtime_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
             chosen = system / "meshflow"
         else:
             chosen = Path(tempfile.gettempdir(), f"meshflow-{os.getuid()}")
+            # cron does not name the folder of the user's logins.
+            login = Path(f"/run/user/{os.getuid()}/meshflow")
+            chosen = login if _has_nodes(login / mesh) and not _has_nodes(chosen / mesh) else chosen
     return PrivateFolder(chosen, mesh, _RUNTIME_VARIABLE)
+
+
+def _has_nodes(folder: Path) -> bool:
+    with suppress(OSError):
+        return bool(os.listdir(folder / "nodes"))
+    return False
 
 
 def state_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:

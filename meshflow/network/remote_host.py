@@ -96,7 +96,9 @@ def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
     """The addresses at which a client on this host looks for a mesh, and the texts of the keys that it may have."""
     keys: list[str] = []
     folders = [*runtime_folders(mesh), state_folder(mesh)]
-    for path in _chosen("MESHFLOW_KEY_FILE") + [folder / "mesh.key" for folder in folders]:
+    for path in (
+        _chosen("MESHFLOW_KEY_FILE") + up_keys(state_folder(mesh)) + [folder / "mesh.key" for folder in folders]
+    ):
         with suppress(OSError):
             keys += [word for word in path.read_text("utf-8", "replace").split() if word.startswith("meshkey")]
     addresses = [entry["address"] for entry in nodes(mesh)] or _pool_addresses(mesh) or up_addresses(state_folder(mesh))
@@ -111,23 +113,53 @@ def read_process(path: Path) -> dict[str, Any]:
     return process
 
 
+def is_running(process: dict[str, Any]) -> bool:
+    """Whether the process of a `process.json` runs on this host."""
+    return bool(process.get("born")) and start_time(process["pid"]) == process["born"]
+
+
 def up_nodes(state: Path) -> list[dict[str, Any]]:
-    """What `up` has noted of its nodes in a state folder (`machines/node_process.py`), those of this host first. `word`
-    names the host in the command, and is empty where that was typed."""
+    """What `up` has noted of its nodes in a state folder (`machines/node_process.py`), those of this host first, each
+    with its `folder`. `word` names the host in the command that has added it, and is empty for the first host."""
     found = []
     for path in sorted(state.glob("up/nodes/*/process.json")):
         with suppress(OSError, ValueError, TypeError):
             word = "" if path.parent.name.startswith("@") else unquote(path.parent.name)
-            found.append({"host": "", "origin": "", "address": "", **read_process(path), "word": word})
+            found.append({"host": "", "address": "", **read_process(path), "word": word, "folder": str(path.parent)})
     return sorted(found, key=lambda each: (each["host"] != socket.gethostname(), each["word"]))
+
+
+def own_node(state: Path) -> dict[str, Any]:
+    """The one of `up_nodes` that belongs to this host; empty: none. The release before may have begun a second mesh
+    beside the one that the host was added to."""
+    own = [each for each in up_nodes(state) if each["host"] == socket.gethostname()]
+    return max(own, key=lambda each: (is_running(each), each["word"]), default={})
+
+
+def is_added(state: Path) -> bool:
+    """Whether `up` has added this host to a mesh that was begun on another."""
+    return bool(own_node(state).get("word"))
+
+
+def key_file_of(folder: Path, process: dict[str, Any]) -> Path:
+    """The key file of the node with this folder and `process.json`."""
+    words = process.get("words", [])
+    if "--key-file" in words:
+        return Path(words[words.index("--key-file") + 1])
+    return (folder.parents[2] if folder.name.startswith("@") else folder) / "mesh.key"
+
+
+def up_keys(state: Path) -> list[Path]:
+    """The key file of the node that `up` has started on this host, if there is one."""
+    node = own_node(state)
+    return [*filter(os.path.exists, [key_file_of(Path(node["folder"]), node)])] if node else []
 
 
 def up_addresses(state: Path) -> list[str]:
     """Those of the nodes of `up` that no runtime folder shows: on this host, after a logout or from another kind of
     session; and on other hosts with this state folder, where it was typed."""
     own = [each for each in up_nodes(state) if each["host"] == socket.gethostname()]
-    found = [each for each in own if each.get("born") and start_time(each["pid"]) == each["born"]]
-    found += [each for each in up_nodes(state) if each not in own and not each["word"]]
+    found = [*filter(is_running, own), *(each for each in up_nodes(state) if each not in own and not each["word"])]
     return [each["address"] for each in found if each["address"]]
 
 

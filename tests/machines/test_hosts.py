@@ -21,12 +21,14 @@ from meshflow.cli.app import cli
 from meshflow.config.settings import Settings
 from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages, succession
+from meshflow.machines import environment, node_process, packages, roster, succession
 from meshflow.machines.job_script import write_addresses
-from meshflow.machines.local_node import key_note
+from meshflow.machines.kept_node import changed
 from meshflow.machines.pools import put_pool
 from meshflow.network import relay, remote_host
 from meshflow.network.folder import ADDRESSES_FILE, pool_addresses, pool_folder, runtime_folder, state_path
+from meshflow.network.key_files import create_key_file
+from meshflow.network.mesh_key import make_key
 from meshflow.protocol.pools import JobTemplate, Pace, Pool, PoolJob
 from meshflow.session.connection.connect import open_mesh
 from meshflow.store.sqlite import SqliteStore
@@ -50,7 +52,7 @@ def meshflow(*words: str) -> Result:
     return CliRunner().invoke(cli, words)
 
 
-@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process, succession])
+@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process, roster, succession])
 def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(module), feature_version=(3, 7))
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
@@ -228,13 +230,13 @@ def test_a_relay_keeps_connections_apart_and_passes_on_their_ends(near_end: rela
 def test_down_on_another_login_node_leaves_the_key_of_the_mesh(home: Path) -> None:
     state = state_path("default", os.environ)
     node_process.create(node_process.folder_of("default", "@other-login"))
-    for path in (key := state / "mesh.key", key_note("default")):
+    for path in (key := state / "mesh.key", node_process.key_note("default")):
         path.touch()
     result = meshflow("down")
     assert (result.exit_code, key.exists(), "other-login" in result.stderr) == (0, True, True), result.stderr
 
 
-def note_node(name: str, **facts: str) -> str:
+def note_node(name: str, **facts: object) -> str:
     """The folder of a node of `up` that has ended."""
     node_process.create(folder := node_process.folder_of("default", name))
     own = {"host": socket.gethostname(), "origin": socket.gethostname(), "address": "tcp://127.0.0.1:1"}
@@ -242,13 +244,48 @@ def note_node(name: str, **facts: str) -> str:
     return folder
 
 
-def test_a_node_of_up_is_started_again_and_stopped_from_where_up_was_typed() -> None:
+def test_a_host_with_a_node_of_up_is_told_to_start_it_again() -> None:
     assert "start a node: meshflow node" in meshflow("nodes").stderr
+    note_node("me%40lab3", host="lab3")
+    assert meshflow("nodes").stderr.endswith("lab3 again, there: meshflow up\n")
     note_node("me%40lab2", origin="lab1")
-    assert meshflow("nodes").stderr.endswith(" again, on lab1: meshflow up me@lab2\n")
-    assert meshflow("down").stderr.endswith("from lab1; type there: meshflow down me@lab2\n")
-    note_node(f"@{socket.gethostname()}")
     assert meshflow("nodes").stderr.endswith(" again: meshflow up\n")
+
+
+def test_commands_use_the_key_of_the_node_that_was_added_here_and_make_no_other(home: Path) -> None:
+    path = Path(note_node("lab2", origin="lab1"), "mesh.key")
+    (key,) = create_key_file(path, (make_key(),))
+    assert meshflow("key", "make").stdout == f"{path}\n"
+    assert meshflow("key", "show", "--secret").stdout.split() == remote_host.find_mesh("default")[1] == [key.text()]
+    assert "is on another host" in meshflow("store", "restore", "file").stderr
+    assert [*home.rglob("*.key"), *home.rglob("*.sqlite")] == [path]
+
+
+def test_a_host_that_only_shares_the_folder_of_an_added_one_begins_no_mesh(home: Path) -> None:
+    note_node("lab2", host="lab2", origin="lab1")
+    result = meshflow("up", "--bind", "127.0.0.1")
+    meshflow("down", "--now")
+    assert (result.exit_code, f"meshflow up {socket.gethostname()}" in result.stderr) == (2, True), result.stderr
+
+
+@pytest.mark.parametrize(
+    ("typed", "expected"),
+    [
+        ("", "--bind a:1 --store s --slots 3 --offers a=1 --offers b=2"),
+        ("--bind b --web 80", "--bind b --store s --slots 3 --offers a=1 --offers b=2 --web 80"),
+        ("--queues gpu --quiet", "--bind a:1 --store s --queues gpu --quiet"),
+    ],
+)
+def test_new_options_leave_the_place_of_a_node(typed: str, expected: str) -> None:
+    earlier = ["--bind", "a:1", "--store", "s", "--slots", "3", "--offers", "a=1", "--offers", "b=2"]
+    assert changed(earlier, typed.split()) == expected.split()
+
+
+def test_a_host_that_the_release_before_has_added_starts_its_node_with_a_seed(home: Path) -> None:
+    folder = note_node("me%40lab2", origin="127.0.0.2", address="tcp://127.0.0.1:4700", options=["--slots", "3"])
+    here, first = meshflow("up", "--dry-run").stdout.splitlines()
+    assert here.endswith(f"lab2 --bind 127.0.0.1 --join tcp://127.0.0.2:4700 --key-file {folder}/mesh.key --slots 3")
+    assert first.startswith("# on 127.0.0.2")
 
 
 def test_another_login_node_finds_the_node_of_up_without_a_pool() -> None:
@@ -298,7 +335,7 @@ def test_the_log_of_a_node_is_bounded(home: Path) -> None:
         "for number in range(500): logging.info('line %s', number)"
     )
     with pytest.raises(RuntimeError, match="line 499"):
-        node_process.start(str(home), "default", [sys.executable, "-c", program], {}, "", {})
+        node_process.start(str(home), "default", [sys.executable, "-c", program], {}, [])
     logs = [(home / name).read_text() for name in ("node.log.1", "node.log")]
     numbers = [int(line.split()[-1]) for line in "".join(logs).splitlines()]
     assert (max(map(len, logs)) < 1100, numbers) == (True, [*range(numbers[0], 500)])

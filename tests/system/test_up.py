@@ -6,12 +6,13 @@ import pty
 import secrets
 import select
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from configparser import ConfigParser
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -191,14 +192,13 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     lab1.run("meshflow up --queues workflow,dag --bind 10.213.77.1")
     lab1.run("meshflow up lab2 lab3")
     other_session = f"env MESHFLOW_RUNTIME_DIR={lab1.folder}/other meshflow"
-    assert states(lab1.run(f"{other_session} up")) == {"here": "running"}
+    assert states(lab1.run(f"{other_session} up")) == dict.fromkeys(("here", "lab2", "lab3"), "running")
     assert "lab2" in lab1.run(f"{other_session} nodes").stdout
     for host in (lab1, lab2):
         os.kill(node_of(host), signal.SIGKILL)
         eventually(lambda host=host: not host.processes(), "its processes end")
     assert lab1.run("meshflow status", 5).stderr.endswith("start the node of lab1 again: meshflow up\n")
     assert "to fix: start the node of lab1 again: meshflow up\n" in lab1.run("meshflow doctor", 11).stdout
-    assert "from lab1; type there: meshflow down lab2\n" in lab2.run("meshflow down").stderr
     again = lab1.run("meshflow up lab2 lab3")
     assert states(again) == {"here": "started", "lab2": "started", "lab3": "running"}
     assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
@@ -213,6 +213,73 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     assert "error: lab3: ssh: connect to host lab3 port 22: No route to host\n  its node, key and log" in away.stderr
     assert lab1.run("meshflow down").stdout == "lab3  stopped\n"
     assert_clean(hosts)
+
+
+def cut_power(*hosts: Host) -> None:
+    for host in hosts:
+        for pid in host.processes():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        eventually(lambda host=host: not host.processes(), "its processes end")
+        shutil.rmtree(host.folder / "tmp/meshflow-0", ignore_errors=True)
+
+
+@contextmanager
+def unreachable(host: Host, *others: Host) -> Iterator[None]:
+    routes = [(each, ADDRESSES[host.name]) for each in others]
+    for each, address in routes:
+        each.machine.run("ip", "route", "add", "unreachable", address)
+    try:
+        yield
+    finally:
+        for each, address in routes:
+            each.machine.run("ip", "route", "del", "unreachable", address)
+
+
+def living(host: Host, meshflow: str = "meshflow") -> list[tuple[object, ...]]:
+    items = json.loads(host.run(f"{meshflow} nodes -o json").stdout)["items"]
+    fields = ("name", "address", "slots", "queues", "has_store")
+    return [tuple(each[name] for name in fields) for each in items if each["state"] == "alive"]
+
+
+def test_any_host_brings_back_the_same_mesh(hosts: Hosts) -> None:
+    lab1, lab2, lab3, _ = hosts.values()
+    lab1.run("meshflow up lab2 --slots 3")
+    lab1.run("meshflow up lab3 --queues gpu")
+    before, path = living(lab1), f"PATH={Path(sys.executable).parent}:"
+    cron = f"env -i HOME='{lab2.home}' PATH=/usr/bin:/bin TMPDIR={lab2.folder}/tmp {sys.executable} -m meshflow"
+
+    cut_power(lab1, lab2, lab3)
+    with unreachable(lab1, lab2, lab3):
+        without = lab2.run(f"{cron} up")
+    assert states(without) == {"here": "started", "lab3": "started"}
+    assert without.stderr.startswith("warning: lab1: ssh: connect to host lab1 port 22: No route to host\n")
+    assert states(lab3.run("meshflow up")) == {"here": "running", "lab1": "started", "lab2": "running"}
+    assert living(lab3, f"env MESHFLOW_RUNTIME_DIR={lab3.folder}/other meshflow") == before
+    assert path in Path(f"/proc/{node_of(lab1)}/environ").read_text()
+    assert not [file for file in lab2.files() if file.startswith("store")]
+
+    assert "meshflow down --all" in lab2.run("meshflow down lab1", 1).stderr
+    assert states(lab3.run("meshflow down")) == {"here": "stopped"}
+    assert states(lab2.run("meshflow down --all")) == {"lab1": "stopped", "here": "stopped"}
+    assert_clean(hosts)
+
+
+@LONG
+def test_a_host_that_has_missed_a_change_of_the_key_gets_the_new_one(hosts: Hosts) -> None:
+    lab1, lab2, *_ = hosts.values()
+    lab1.run("meshflow up lab2")
+    cut_power(lab2)
+    eventually(lambda: '"dead"' in lab1.run("meshflow nodes -o json").stdout, "lab2 is given up")
+    new = lab1.run("meshflow key rotate").stdout.strip()
+    cut_power(lab1)
+    assert "it now has that of lab1" in lab2.run("meshflow up").stderr
+    assert all(
+        json.loads(each.run("meshflow key show -o json").stdout)["fingerprints"] == [new] for each in (lab1, lab2)
+    )
+    with unreachable(lab2, lab1):
+        assert states(lab1.run("meshflow down --now --forget")) == {"lab2": "forgotten", "here": "stopped"}
+    lab2.run("meshflow down --now")
 
 
 def test_hosts_are_checked_before_anything_starts(hosts: Hosts, tmp_path: Path) -> None:
@@ -265,22 +332,22 @@ def test_the_password_of_a_mongodb_reaches_the_hosts_unseen(hosts: Hosts, tmp_pa
 
 @LONG
 @needs_program("mongod")
-def test_a_replicated_store_that_lacks_a_host_is_explained(tmp_path: Path) -> None:
+def test_a_replicated_store_is_explained_while_it_lacks_a_host_and_comes_back(tmp_path: Path) -> None:
     with running_hosts(tmp_path) as hosts:
-        lab1, lab2, *_ = hosts.values()
+        lab1, lab2, lab3, _ = hosts.values()
         (lab2.home / ".bash_profile").write_text(f"export PATH={shlex.quote(os.environ['PATH'])}\n")
         lab1.run("meshflow up lab2 lab3")
         lab1.run("meshflow store replicate")
         eventually(lambda: lab1.run("meshflow status -o json").stdout.count('"has_vote": true') == 2, "two replicas")
-        for host in hosts.values():
-            for pid in host.processes():
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-        eventually(lambda: not any(host.processes() for host in hosts.values()), "all have ended")
-        assert "the store needs its replicas on lab" in lab1.run("meshflow up").stderr
-        assert "the store needs its replicas on lab" in lab1.run("meshflow runs", 1).stderr
-        assert "warning" not in lab1.run("meshflow up lab2 lab3").stderr
+        cut_power(lab1, lab2, lab3)
+        with unreachable(lab2, lab1), unreachable(lab3, lab1):
+            assert "the store needs its replicas on lab" in lab1.run("meshflow up").stderr
+            assert "the store needs its replicas on lab" in lab1.run("meshflow runs", 1).stderr
+        assert "warning" not in lab1.run("meshflow up").stderr
         lab1.run("meshflow runs")
+        cut_power(lab1, lab2, lab3)
+        assert [*states(lab3.run("meshflow up")).values()] == ["started"] * 3
+        lab2.run(f"env -i HOME='{lab2.home}' {sys.executable} -m meshflow store backup nightly")
         lab1.run("meshflow store embed")
         assert lab1.run("meshflow down").stderr == ""
 

@@ -74,7 +74,10 @@ def up(
 
     HOST is what you would give to ssh. The options of `node` apply to the nodes of the hosts; without a HOST, to the
     one here. --bind, --advertise, --join, --key-file, --store, --web and --redis-port always apply to the one here, and
-    the hosts use the port of --bind too. Repeating the command starts only what is missing.
+    the hosts use the port of --bind too.
+
+    Each host keeps its key, port, peers and options. So after a reboot, `meshflow up` without a HOST brings back what
+    is missing, on whichever host you type it.
 
     With --restart, it replaces the nodes of the HOSTs, or else those here and on all hosts of `up`, one after the other
     while runs go on. They keep their options, folders and variables, and get the code that is installed now.
@@ -86,6 +89,7 @@ def up(
       meshflow up --slurm 20 --time 8h --slots 32 --memory 120GB -- -p short
     """
     from meshflow.machines.hosts import Request, planned_commands, start_hosts
+    from meshflow.machines.kept_node import changed
     from meshflow.machines.local_node import local_options
 
     pool = pool_request(ctx)
@@ -119,13 +123,18 @@ def up(
         click.echo(hide_passwords("\n".join(planned_commands(config, request))))
         return
     local, nodes = start_hosts(config, request, hint)
-    if local is not None and not local.is_new and here and here != local_options(config.settings.mesh.name):
+    kept = local_options(config.settings.mesh.name)
+    if local is not None and not local.is_new and changed(kept, here) != kept:
         hint(f"warning: the node here keeps its options; to change them, first: meshflow stop {local.member.name}")
     rows = {"here": _row(local.member, _STATES[local.is_new])} if local else {}
     results = {
         host: each if isinstance(each, MeshflowError) else _row(each.member, _STATES[each.is_new])
         for host, each in nodes.items()
     }
+    for host, result in [*results.items()]:
+        if isinstance(result, MeshflowError) and not hosts:  # The mesh goes on without it.
+            _print_error(result, "warning")
+            del results[host]
     _report([*rows.items(), *results.items()])
 
 
@@ -152,30 +161,38 @@ def _restart(config: "Config", request: "Request", *, is_dry: bool) -> None:
 @command("down")
 @click.argument("names", nargs=-1, metavar="[HOST|POOL]...")
 @click.option("--now", "at_once", is_flag=True, help="Do not wait for running tasks; they run again later.")
+@click.option("--all", "is_all", is_flag=True, help="Stop the whole mesh, also on a host that was added to it.")
+@click.option("--forget", "forgets", is_flag=True, help="Also give up hosts that cannot be reached.")
 @click.option("--mesh", metavar="NAME", help="Name of the mesh.")
 @mesh_options
-def down(names: tuple[str, ...], at_once: bool, mesh: str | None) -> None:
-    """Drain the nodes that `up` has started, and remove their keys, logs and environments. Stores stay.
+def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mesh: str | None) -> None:
+    """Drain the nodes that `up` has started, and remove their keys, options, logs and environments. Stores stay.
 
-    A POOL is removed, and its pending jobs are cancelled. Without a name: all pools and hosts, and last the node here.
-    Running tasks finish first. After Ctrl-C the nodes go on draining; repeat the command to remove the rest.
+    A POOL is removed, and its pending jobs are cancelled. Without a name: all pools and hosts, where the mesh was
+    begun; a host that was added to it only leaves. Running tasks finish first. After Ctrl-C the nodes go on draining;
+    repeat the command to remove the rest.
     """
-    from meshflow.machines.hosts import noted_hosts
-    from meshflow.machines.teardown import NOT_STARTED, Teardown
+    from meshflow.machines.teardown import NOT_STARTED, Teardown, is_added_host
 
+    if names and is_all:
+        raise click.UsageError("--all takes no names")
     config = _load_config(mesh)
-    teardown = Teardown(config, hint, at_once=at_once)
-    pools = stop_pools(config, names, at_once=at_once)
-    if not names and not at_once and any(isinstance(each, MeshflowError) for each in pools.values()):
-        hint("the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now")
-        _report(pools.items())
-    hosts = [name for name in names if name not in pools] if names else noted_hosts(config.settings.mesh.name)
-    results = [*pools.items(), *teardown.stop_hosts(hosts).items()]
-    if not names and (outcome := teardown.stop_local()) != NOT_STARTED:
-        results.append(("here", outcome))
-    if not results or any(outcome == NOT_STARTED for _, outcome in results):
-        hint(teardown.advice())
-    _report(results)
+    teardown = Teardown(config, hint, at_once=at_once, forgets=forgets)
+    if not names and not is_all and is_added_host(config.settings.mesh.name):
+        results = teardown.leave()
+    else:
+        results = stop_pools(config, names, at_once=at_once)
+        if not names and not at_once and any(isinstance(each, MeshflowError) for each in results.values()):
+            hint(
+                "the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now"
+            )
+            _report(results.items())
+        results |= (
+            teardown.stop_hosts([name for name in names if name not in results]) if names else teardown.stop_all()
+        )
+    if not results or NOT_STARTED in results.values():
+        hint("down stops only what up has started; other nodes leave by: meshflow stop NODE")
+    _report(results.items())
 
 
 def _row(member: "Member", state: str) -> str:
@@ -195,8 +212,8 @@ def _report(results: Iterable[tuple[str, str | MeshflowError]]) -> None:
         click.get_current_context().exit(1)
 
 
-def _print_error(problem: MeshflowError) -> None:
+def _print_error(problem: MeshflowError, kind: str = "error") -> None:
     from meshflow.passwords import hide_passwords
 
     lines = "\n  ".join(filter(None, (hide_passwords(str(problem)), problem.hint)))
-    echo(click.style("error: ", fg="red") + lines, sys.stderr)
+    echo(click.style(f"{kind}: ", fg="red") + lines, sys.stderr)

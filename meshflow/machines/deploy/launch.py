@@ -6,12 +6,11 @@ from collections.abc import Mapping
 
 from meshflow.config.redaction import redact
 from meshflow.errors import UsageError
+from meshflow.machines.node_process import INHERITED
 from meshflow.protocol.structs import Struct, replace
 
 Options = tuple[tuple[str, str | None], ...]
 """Options of `meshflow node` as they were typed, with their values; None for a flag."""
-
-_INHERITED = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 
 
 class Launch(Struct):
@@ -59,6 +58,6 @@ class Launch(Struct):
 
 def inherited_variables(environ: Mapping[str, str] = os.environ) -> tuple[dict[str, str], list[str]]:
     """The variables that a node should have as this command has them, and the names of those that are too secret."""
-    wanted = {name: value for name, value in environ.items() if name in _INHERITED or name.startswith("MESHFLOW_")}
+    wanted = {name: value for name, value in environ.items() if name in INHERITED or name.startswith("MESHFLOW_")}
     secret = [name for name, value in wanted.items() if redact(value, name) != value or "WEBHOOK" in name]
     return {name: wanted[name] for name in sorted(wanted) if name not in secret}, secret

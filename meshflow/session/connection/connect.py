@@ -3,7 +3,6 @@
 import os
 import random
 import re
-import shlex
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -82,9 +81,8 @@ def _up_advice(state: Path) -> str:
     from meshflow.network.remote_host import up_nodes
 
     for node in up_nodes(state):
-        place = "" if node["origin"] in ("", socket.gethostname()) else f", on {node['origin']}"
-        command = shlex.join(filter(None, ("meshflow", "up", node["word"])))
-        return f"start the node of {node['host'] or 'this host'} again{place}: {command}"
+        place = "" if node["host"] in ("", socket.gethostname()) else ", there"
+        return f"start the node of {node['host'] or 'this host'} again{place}: meshflow up"
     return ""
 
 
@@ -128,6 +126,7 @@ def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -
     does not exist yet and `create` is false."""
     from meshflow.config.config import store_url
     from meshflow.network.folder import state_folder
+    from meshflow.network.remote_host import is_added
     from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
     from meshflow.store.open import open_store
 
@@ -139,7 +138,7 @@ def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -
     if is_automatic(url) and (location := read_location(embedded.parent)).generation and not location.is_here:
         return None
     if not url and not embedded.exists():
-        if not create:
+        if not create or is_added(embedded.parent):
             return None
         state_folder(settings.mesh.name, environ)
     return open_store(url, embedded)
