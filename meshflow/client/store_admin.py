@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 from meshflow.config.config import Config, store_url
 from meshflow.core.replicas import candidates
 from meshflow.errors import StoreUnavailable, UsageError
-from meshflow.ids import FLOWS
+from meshflow.ids import FLOWS, KEYSPACE
 from meshflow.network.folder import find_key, runtime_folder, state_folder
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.remote_host import is_added
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
-from meshflow.protocol.requests import CreateRun, ListRuns
+from meshflow.protocol.requests import CreateRun, ListNodes, ListRuns, PutBlob, ReadLog, RegisterNode
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.store.backup import read_backup, write_backup
-from meshflow.store.base import Store
+from meshflow.store.backup import read_backup, without_members, write_backup
+from meshflow.store.base import Store, through_election
 from meshflow.store.export import Imported, Item, import_items
 from meshflow.store.location import EMBEDDED_FILE, Location, is_automatic, read_location
 from meshflow.store.open import is_mongo, open_store, sqlite_path, store_name
@@ -71,16 +71,22 @@ class StoreAdmin:
             BadBackup, StoreRefusal: the file is damaged, or does not fit into this store; nothing was changed.
             StoreUnavailable, StoreError: the store has failed. Whole runs were added, and a repetition adds the rest.
         """
-        registered = []
+        registered, has_keys = [], False
         for item in read_backup(file):
             if isinstance(item, CreateRun) and item.record.parent == FLOWS:
                 registered.append(item.record)
+            has_keys |= isinstance(item, PutBlob) and item.run == KEYSPACE
             if self.is_replicated or is_mongo(self._url):
                 from meshflow.store.mongo import check_fits
 
                 check_fits(item)
         with closing(self._open()) as store:
-            return import_items(store, read_backup(file), registered)
+            nodes, founding = through_election(lambda: store.perform([ListNodes(), ReadLog(KEYSPACE)]))
+            assert isinstance(nodes, tuple), nodes
+            known = {each.node for each in nodes if isinstance(each, RegisterNode)}
+            imported = import_items(store, without_members(read_backup(file), known), registered)
+        imported.has_left_keys = has_keys and bool(founding)
+        return imported
 
     def replicate(self, on_step: Callable[[str], None]) -> int:
         """As `moves.replicate`."""

@@ -4,18 +4,24 @@
     for each item: its size in 8 bytes, then the item as in `wire.py`
     a size of 0, then the SHA-256 of all bytes before it
 
-Invariant: a file appears under its name when it is complete and on the disk.
+Invariants:
+1. A file appears under its name when it is complete and on the disk.
+2. A backup restores data, never membership: the hosts that it knows may be gone, or work for another mesh.
 """
 
 import hashlib
 import os
-from collections.abc import Iterable, Iterator
+import secrets
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
 from meshflow.errors import PeerError, UsageError
+from meshflow.ids import KEYSPACE
 from meshflow.protocol import wire
-from meshflow.protocol.requests import CreateRun, RegisterNode
+from meshflow.protocol.pools import pool_text, pools_in
+from meshflow.protocol.requests import Append, CreateRun, RegisterNode
+from meshflow.protocol.structs import replace
 from meshflow.store.export import Item, is_workflow_run
 from meshflow.system.durable_files import replacing
 
@@ -64,6 +70,22 @@ def read_backup(path: Path) -> Iterator[Item]:
         raise BadBackup(f"the backup {path} cannot be read: {problem.strerror or 'it is no regular file'}") from problem
     except PeerError as problem:
         raise BadBackup(f"the backup {path} is of a later MeshFlow ({problem}); upgrade this one") from problem
+
+
+def without_members(items: Iterable[Item], known: Container[str]) -> Iterator[Item]:
+    """The items for a store that has the `known` nodes. Runs keep their owners, and are taken over as after a crash."""
+    for item in items:
+        match item:
+            case Append(batch=batch) if batch.run == KEYSPACE:
+                pass  # It names the host that has founded the keyspace, whose vote every later keeper would need.
+            case RegisterNode(node=node):
+                yield from () if node in known else [replace(item, address="")]  # Logs need its name.
+            case CreateRun(record=record) if pools := pools_in(record):
+                pool = pools[0][1]
+                pool = replace(pool, prefix=f"{pool.name}-{secrets.token_hex(3)}-", jobs=(), failures=(), problem="")
+                yield replace(item, record=replace(record, reason=pool_text(pool)))
+            case _:
+                yield item
 
 
 def _check_replaceable(path: Path) -> None:

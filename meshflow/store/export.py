@@ -51,6 +51,8 @@ class Imported(Struct, frozen=False):
     """The number of schedules that it has added."""
     left_out: tuple[str, ...] = ()
     """The names of registered workflows that it has not added, because the store has others with these names."""
+    has_left_keys: bool = False
+    """Whether it had Redis keys, and the store has a keyspace of its own, whose keys hold."""
 
 
 def creations(records: Iterable[RunRecord]) -> list[CreateRun]:

@@ -10,8 +10,12 @@ from pathlib import Path
 import pymongo
 import pytest
 
+from meshflow.client.store_admin import StoreAdmin
+from meshflow.config.config import Config
 from meshflow.errors import StoreRefusal, StoreUnavailable
 from meshflow.ids import FLOWS, KEYSPACE, RunId
+from meshflow.machines.pools import put_pool, read_pools
+from meshflow.protocol.pools import JobTemplate, Pace, Pool, PoolJob
 from meshflow.protocol.records import Batch, Claimed, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import (
     Append,
@@ -107,6 +111,24 @@ def test_a_restore_changes_nothing_that_the_store_has(backup):
     assert (imported.added_count, imported.present_count) == (1, 1)
     reads = [GetField(RUN, "data", ""), ReadLog(RUN), LoadRun(DAG), GetBlob(KEYSPACE, "part")]
     assert target.perform(reads) == [(True, {"mine": 1}), (), None, b"newer"]
+
+
+def test_a_restore_brings_data_and_no_members(store, path, tmp_path):
+    job = PoolJob(1, address="tcp://guest:1")
+    pool = put_pool(store, Pool("p", "p-abc-", "m", "h", "", 2, JobTemplate(60, 60.0), Pace(1, 1, 1, 1, 1), (job,)))
+    founding, living = Append(Batch(KEYSPACE, 0, "keeper", (), 1.0)), RegisterNode("living", "tcp://h:2", 9.0)
+    store.perform([*CONTENT, founding, RegisterNode("living", "tcp://h:2", 4.0)])
+    write_backup(file := tmp_path / "b", export_file(path))
+    with closing(SqliteStore(tmp_path / "new")) as target:
+        target.perform([living])
+        admin = StoreAdmin(Config(), str(tmp_path / "new"), {"HOME": str(tmp_path)})
+        assert not admin.restore(file).has_left_keys
+        log, keys, nodes = target.perform([ReadLog(KEYSPACE), GetBlob(KEYSPACE, "part"), ListNodes()])
+        assert (log, keys, {*nodes}) == ((), b"keys", {living, RegisterNode("n", "", 3.0, "name")})
+        (restored,) = read_pools(target)
+        assert (restored.template, restored.jobs, restored.number_of("p-abc-1")) == (pool.template, (), None)
+        target.perform([Append(Batch(KEYSPACE, 0, "another keeper", (), 2.0))])
+        assert admin.restore(file).has_left_keys
 
 
 def test_a_restore_that_is_interrupted_anywhere_shows_only_whole_runs_and_can_be_repeated(backup, store):

@@ -49,6 +49,8 @@ def restore(file: Path, url: str) -> None:
     echo(f"restored {_runs(imported.added_count)}{present}")
     if imported.schedule_count:
         hint(f"schedules that are back: {imported.schedule_count}; meshflow schedule list shows them")
+    if imported.has_left_keys:
+        hint("the Redis keys were not restored: this mesh has used keys already; to get them, restore into a new one")
     for name in imported.left_out:
         hint(f"the registered workflow {name!r} was not restored: this store has other code under its name")
 

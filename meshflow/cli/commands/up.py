@@ -88,9 +88,7 @@ def up(
     \b
       meshflow up --slurm 20 --time 8h --slots 32 --memory 120GB -- -p short
     """
-    from meshflow.machines.hosts import Request, planned_commands, start_hosts
-    from meshflow.machines.kept_node import changed
-    from meshflow.machines.local_node import local_options
+    from meshflow.machines.hosts import Request, planned_commands
 
     pool = pool_request(ctx)
     if restart:
@@ -122,20 +120,27 @@ def up(
 
         click.echo(hide_passwords("\n".join(planned_commands(config, request))))
         return
+    _start(config, request)
+
+
+def _start(config: "Config", request: "Request") -> None:
+    from meshflow.machines.hosts import start_hosts
+    from meshflow.machines.kept_node import changed
+    from meshflow.machines.local_node import local_options
+
     local, nodes = start_hosts(config, request, hint)
     kept = local_options(config.settings.mesh.name)
-    if local is not None and not local.is_new and changed(kept, here) != kept:
+    if local is not None and not local.is_new and changed(kept, request.local_words) != kept:
         hint(f"warning: the node here keeps its options; to change them, first: meshflow stop {local.member.name}")
-    rows = {"here": _row(local.member, _STATES[local.is_new])} if local else {}
-    results = {
-        host: each if isinstance(each, MeshflowError) else _row(each.member, _STATES[each.is_new])
-        for host, each in nodes.items()
-    }
-    for host, result in [*results.items()]:
-        if isinstance(result, MeshflowError) and not hosts:  # The mesh goes on without it.
-            _print_error(result, "warning")
-            del results[host]
-    _report([*rows.items(), *results.items()])
+    rows: list[tuple[str, str | MeshflowError]] = [("here", _row(local.member, _STATES[local.is_new]))] if local else []
+    for host, each in nodes.items():
+        if not isinstance(each, MeshflowError):
+            rows.append((host, _row(each.member, _STATES[each.is_new])))
+        elif request.hosts:
+            rows.append((host, each))
+        else:  # The mesh goes on without it.
+            _print_error(each, "warning")
+    _report(rows)
 
 
 def _restart(config: "Config", request: "Request", *, is_dry: bool) -> None:
