@@ -96,11 +96,13 @@ class Installer:
         else:
             raise RuntimeError(f"it has no Python {version}; install one, or uv, which downloads it: pip install uv")
 
-    def install(self, requirements: list[str]) -> None:
-        """Install exactly these lines of a requirements file."""
+    def install(self, requirements: list[str], *, is_exact: bool = True) -> None:
+        """Install exactly these lines of a requirements file; or else also what they require."""
         uv = [self._uv, "pip", "install", "--python", self.python, *cache_options(requirements)]
         pip = [self.python, "-m", "pip", "install", "--no-cache-dir", "--no-compile", "--disable-pip-version-check"]
-        self.run([*(uv if self._uv else pip), "--no-deps", "-r", self.write("requirements.txt", requirements)])
+        self.run(
+            [*(uv if self._uv else pip), *["--no-deps"] * is_exact, "-r", self.write("requirements.txt", requirements)]
+        )
 
     def install_available(self, requirements: list[str]) -> list[str]:
         """Returns those that cannot be installed. An installer refuses all if one is not in the index, as many packages

@@ -42,10 +42,15 @@ def _origin(distribution: Distribution) -> dict[str, object]:
 
 
 @cache
-def requirements() -> list[str]:
-    """The packages that came from an index, with their versions. Under the names of the others, an index may have
+def builds() -> list[str]:
+    """The packages that came from an index, with their whole versions. Under the names of the others, an index may have
     the code of strangers."""
-    return [f"{name}=={public(each.version)}" for name, each in installed().items() if not _origin(each)]
+    return [f"{name}=={each.version}" for name, each in installed().items() if not _origin(each)]
+
+
+def requirements() -> list[str]:
+    """The same with `public` versions."""
+    return [*map(public, builds())]
 
 
 def public(version: str) -> str:

@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing, suppress
 from urllib.parse import quote
 
 from meshflow.config.config import Config, store_url
-from meshflow.environments.packages import requirements
+from meshflow.environments.packages import builds
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
@@ -222,7 +222,7 @@ def planned_commands(config: Config, request: Request) -> list[str]:
         folder = f"STATE-FOLDER/up/nodes/{quote(host, safe='')}"
         python = environment.python_in(folder) if request.installs else request.python or sys.executable
         if request.installs:
-            install = ["uv", "pip", "install", "--python", python, "--no-deps", *requirements()]
+            install = ["uv", "pip", "install", "--python", python, "--no-deps", *builds()]
             commands.append(shlex.join(["ssh", host, shlex.join(install)]))
         places = ["--bind", "ADDRESS-THERE", "--join", seeds[0] if seeds else "ADDRESS-HERE:PORT"]
         command = [python, *_NODE, *_new_words(mesh, request.name_on(host), places, folder), *request.words]
@@ -236,7 +236,7 @@ def _new_words(mesh: str, name: str, places: Sequence[str], folder: str) -> list
 
 def install_on(session: SshSession, folder: str, base: str, notify: Notify) -> str:
     """Make an environment like this one in a folder of a host, from the Python `base`. Returns its Python."""
-    pins = requirements()
+    pins = builds()
     notify(f"{session.host}: installing MeshFlow and {len(pins)} packages")
     session.call(node_process.create, folder)
     session.call(environment.install, folder, base, PYTHON, pins, packages.archive())

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
-from meshflow.environments.packages import installed, public
+from meshflow.environments.packages import installed
 
 _PACKAGE = Path(__file__).parents[1]
 _LISTED = 5
@@ -35,7 +35,7 @@ def differences(here: Mapping[str, str], there: Mapping[str, str]) -> list[str]:
     other = [
         f"{name} {there[name]} (here {version})"
         for name, version in here.items()
-        if public(there.get(name, version)) != public(version)
+        if there.get(name, version) != version
     ]
     kinds = (("lacks packages that are here", missing), ("has other versions", other))
     return [f"{text}: {_listed(names)}" for text, names in kinds if names]

@@ -22,7 +22,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from types import ModuleType
 from typing import IO, ParamSpec, TypeVar, cast
@@ -68,6 +68,9 @@ _OPTIONS = ("ClearAllForwardings=yes", "ServerAliveInterval=5", "ServerAliveCoun
 _CONNECT_S = 10
 _LOGIN_S = 60.0
 """The time for a login at which no person can be asked. A startup file may wait for input that never comes."""
+_QUIET_S = 1.0
+"""A login that takes longer may wait for a person, who needs the words of the server: a code, or a link."""
+_SHOW_S = 0.1
 _EXIT_S = 2.0
 _ERROR_LINES = 3
 _HOST = re.compile(r"[^\s\x00-\x1f\x7f-][^\s\x00-\x1f\x7f]{0,199}(?<!@)")
@@ -138,6 +141,11 @@ def ssh_command(host: str, *, may_ask: bool) -> list[str]:
     return ["ssh", "-T", "-x", *words, "--", host, "sh"]
 
 
+def _printable(lines: Sequence[str]) -> list[str]:
+    """Those with any text, without the signs that would control a terminal."""
+    return [text for line in lines if (text := "".join(filter(str.isprintable, line))).strip()]
+
+
 class SshSession:
     """A Python on `host` that has `remote_host` and these `modules`, which may import only the standard library and
     those before them. `pythons` are tried before the host's own. Only one thread may use it at a time.
@@ -172,12 +180,34 @@ class SshSession:
         timer.daemon = True
         timer.start()
         try:
-            self._open(modules, pythons)
+            with self._showing_errors() if may_ask and has_terminal() else nullcontext():
+                self._open(modules, pythons)
         except BaseException:
             self.close()
             raise
         finally:
             timer.cancel()
+
+    @contextmanager
+    def _showing_errors(self) -> Iterator[None]:
+        """ssh writes banners, and the instructions for a second factor, to its standard error."""
+        is_over = threading.Event()
+
+        def show() -> None:
+            shown_bytes, wait_s = 0, _QUIET_S
+            with suppress(OSError, ValueError), open("/dev/tty", "w", errors="replace", buffering=1) as terminal:
+                while not is_over.wait(wait_s) and not self._is_open:
+                    text, end, _ = os.pread(self._errors.fileno(), 1 << 16, shown_bytes).rpartition(b"\n")
+                    shown_bytes, wait_s = shown_bytes + len(text + end), _SHOW_S
+                    if lines := _printable(text.decode(errors="replace").split("\n")):
+                        print(f"\n{self.host.rpartition('@')[2]} says:", *lines, sep="\n", file=terminal)
+
+        (thread := threading.Thread(target=show, daemon=True)).start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
 
     def _open(self, modules: Sequence[ModuleType], pythons: Sequence[str]) -> None:
         self._write(_SCRIPT.format(pythons=shlex.join(filter(None, pythons)), boot=shlex.quote(_BOOT)))
@@ -231,6 +261,5 @@ class SshSession:
             self._errors.seek(0)
             lines = self._errors.read().decode(errors="replace").split("\n")
             lines = [line for line in lines if line.endswith("\r")] or lines  # Those of ssh, without a banner.
-            printable = ["".join(filter(str.isprintable, line)).strip() for line in lines]
-            self._last_words = "; ".join([*filter(None, printable)][-_ERROR_LINES:])
+            self._last_words = "; ".join(map(str.strip, _printable(lines)[-_ERROR_LINES:]))
         self.reader.close()

@@ -74,7 +74,7 @@ def test_unit_has_absolute_paths_and_the_folders_of_this_shell(
     (tmp_path / "meshflow.yml").touch()
     lines = printed(run, "systemd", "-s", "4", "--key-file", "my key", "--quiet", "--web").splitlines()
     options = f'--slots=4 "--key-file={tmp_path}/my key" --web=8420 --quiet --config={tmp_path}/meshflow.yml'
-    assert f"ExecStart={sys.executable} -P -m meshflow node {options}" in lines
+    assert f'ExecStart=/bin/sh -c "exec \\"$$@\\"" sh {sys.executable} -P -m meshflow node {options}' in lines
     assert "Environment=MESHFLOW_RUNTIME_DIR=/run/user/1000/meshflow" in lines
     assert "Wants=network-online.target user-runtime-dir@1000.service" in lines
 

@@ -149,10 +149,10 @@ def test_logind_settings_tell_whether_logout_ends_a_node(
 
 def test_differences_of_packages_are_named() -> None:
     here = dict.fromkeys("abcdefg", "1") | {"numpy": "2.1", "torch": "2.5+cpu"}
-    assert packages.differences(here, here | {"torch": "2.5", "more": "1"}) == []
+    assert packages.differences(here, here | {"more": "1"}) == []
     assert packages.differences(here, {"numpy": "1.26", "torch": "2.5"}) == [
         "lacks packages that are here: a, b, c, d, e and 2 more",
-        "has other versions: numpy 1.26 (here 2.1)",
+        "has other versions: numpy 1.26 (here 2.1), torch 2.5 (here 2.5+cpu)",
     ]
 
 
@@ -173,19 +173,22 @@ def test_only_packages_of_an_index_or_of_conda_are_requested(home: Path) -> None
 
 @STRESS
 def test_an_environment_gets_meshflow_and_the_packages_that_exist(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("first", "last"):
+    for name in ("first", "last", "torch", "cuda"):
+        needs = "Requires-Dist: cuda\n" if name == "torch" else ""
         with zipfile.ZipFile(home / f"{name}-1-py3-none-any.whl", "w") as wheel:
-            wheel.writestr(f"{name}-1.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
+            wheel.writestr(f"{name}-1.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n{needs}")
             wheel.writestr(f"{name}-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
             wheel.writestr(f"{name}-1.dist-info/RECORD", "")
     variables = {"PIP_NO_INDEX": "1", "UV_OFFLINE": "1", "PIP_FIND_LINKS": str(home), "UV_FIND_LINKS": str(home)}
     for name, value in (variables | {"PYTHONPATH": ""}).items():
         monkeypatch.setenv(name, value)
     folder = str(home / "a node")
-    environment.install(folder, sys.executable, PYTHON, ["first==1", "absent==1", "last==1"], packages.archive())
+    environment.install(
+        folder, sys.executable, PYTHON, ["first==1", "absent==1", "last==1", "torch==1+cpu"], packages.archive()
+    )
     found = environment.find("", [environment.python_in(folder)], PYTHON)
     assert found["python"] == environment.python_in(folder)
-    assert {"first", "absent", "last"} & found["packages"].keys() == {"first", "last"}
+    assert {"first", "absent", "last", "torch", "cuda"} - found["packages"].keys() == {"absent"}
 
 
 @pytest.fixture

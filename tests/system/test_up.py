@@ -369,7 +369,7 @@ def test_passwords_are_asked_for_one_after_the_other(hosts: Hosts, tmp_path: Pat
     with hosts["lab1"].start(*command, stdin=terminal) as up, open(own, "r+b", buffering=0) as screen:
         shown = b""
         for count in (1, 2):
-            while shown.lower().count(b"password: ") < count:
+            while shown.lower().count(b"password: ") < count or shown.count(b"Authorized users only") < 2:
                 assert select.select([screen], [], [], PATIENCE_S)[0], shown
                 shown += screen.read(1000)
             assert shown.count(b"guest@") == count

@@ -58,7 +58,8 @@ def unit(launch: Launch, folder: Path, user: str, *, is_for_user: bool) -> str:
     needed = " ".join(["network-online.target", *([f"user-runtime-dir@{session[1]}.service"] if session else [])])
     # systemd refuses these signs in the name of a program, or reads them in two ways.
     has_odd_path = re.search(r"""["'\\$]""", launch.python) or _UNPRINTABLE.search(launch.python)
-    shell = ["/bin/sh", "-c", 'exec "$@"', "sh"] if has_odd_path else []
+    # SELinux lets the manager of the system start a shell, but no program in a home folder.
+    shell = ["/bin/sh", "-c", 'exec "$@"', "sh"] if has_odd_path or not is_for_user else []
     words = [*shell, launch.python, "-P", "-m", "meshflow", "node", *launch.words()]
     head = _USER_HEAD if is_for_user else _SYSTEM_HEAD
     return (head + (_LINGER.format(user=user) if is_for_user or session else "")) + _UNIT.format(
