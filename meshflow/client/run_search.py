@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.ids import RunId, workflow_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
-from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, decode
+from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, brief_state, decode
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import GetField, ListRuns, Pickled
 from meshflow.session.runs.logs import task_ends
@@ -153,7 +153,7 @@ class _FileQuery:
             return FileUse("folder", path)
         if kind not in _USES or state in (ABSENT, FOLDER):
             return None
-        is_same = state in self._states[kind] if kind in self._states else None
+        is_same = brief_state(state) in self._states[kind] if kind in self._states else None
         if is_same is False and " " in state:  # Only its size and time are known, and a copy has another time.
             is_same = None if state.split()[0] == [*self._states[kind]][-1].split()[0] else False
         return FileUse(_USES[kind], path, is_same) if is_same or self.matches_path(path) else None

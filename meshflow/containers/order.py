@@ -50,3 +50,9 @@ class ContainerSpec:
     has_network: bool = True
     gpu_driver: str = ""
     """`nvidia` or `amd`: it may use the devices of this driver, of which a variable selects its own. Empty: none."""
+    groups: tuple[int, ...] = ()
+    """The further groups of the user."""
+    shared_memory_bytes: int | None = None
+    """The size of `/dev/shm`; None: that of the runtime, which is 64 MB."""
+    scratch: str = ""
+    """A folder of the node in which apptainer keeps `/tmp`; empty: it has 64 MB."""

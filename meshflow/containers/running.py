@@ -38,6 +38,7 @@ from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.system.host_resources import DEVICE_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, TimeLimitReached, running
 from meshflow.system.reaper import run_at_exit
+from meshflow.volumes.working_folder import working_folder
 
 PREFIX = "meshflow-"
 """The beginning of the names of all containers of tasks."""
@@ -102,10 +103,16 @@ def find_runtime(wanted: str | None) -> Runtime:
 
 
 def with_grant(spec: ContainerSpec) -> ContainerSpec:
-    """The container with the threads and devices of the task in this process."""
+    """The container with the threads, devices, groups and shared memory of the task in this process."""
     has_devices = not pinned_variables.keys().isdisjoint(DEVICE_VARIABLES)
     drivers = [name for name, path in _GPU_DRIVERS.items() if has_devices and os.path.exists(path)]
-    return replace(spec, env={**pinned_variables, **spec.env}, gpu_driver=next(iter(drivers), ""))
+    return replace(
+        spec,
+        env={**pinned_variables, **spec.env},
+        gpu_driver=next(iter(drivers), ""),
+        groups=tuple(sorted(set(os.getgroups()) - {spec.group_id})),
+        shared_memory_bytes=spec.memory_bytes or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2,
+    )
 
 
 def run_container(
@@ -125,8 +132,10 @@ def run_container(
     """
     spec = adapt_spec(runtime, with_grant(spec))
     name = new_container_name()
-    call = run_command(runtime, spec, name)
     with contextlib.ExitStack() as stack:
+        if runtime is Runtime.APPTAINER:
+            spec = replace(spec, scratch=str(stack.enter_context(working_folder())))
+        call = run_command(runtime, spec, name)
         is_podman = runtime is Runtime.PODMAN
         cwd = stack.enter_context(tempfile.TemporaryDirectory(prefix="meshflow-podman-")) if is_podman else None
         if removal := remove_command(runtime, name):
@@ -153,18 +162,21 @@ def adapt_spec(runtime: Runtime, spec: ContainerSpec) -> ContainerSpec:
     """The spec, changed so that the runtime of this node executes it correctly.
 
     A rootless docker daemon treats the user of the node as root, and any other user as one of its own. Without the
-    necessary control groups, podman and docker only print a warning for a limit, and ignore it.
+    necessary control groups, podman and docker only print a warning for a limit, and ignore it. apptainer refuses
+    to start instead, as in most batch jobs. Its processes are those of the task, so the node watches their memory.
 
     Raises:
         WorkflowError: the spec has such a limit.
     """
+    if runtime is Runtime.APPTAINER and (spec.user_id or not os.access(_CGROUP_V2.parent, os.W_OK)):
+        return replace(spec, memory_bytes=None, cpus=None)
     limits = {"memory": spec.memory_bytes, "processors": spec.cpus}
     ignored = [name for name, limit in limits.items() if limit is not None]
     if runtime is Runtime.DOCKER and (ignored or spec.user_id):
         text = _query(DOCKER_INFO_COMMAND).split()
         ignored = [name for name in ignored if name in text]
         if "root" in text:
-            spec = replace(spec, user_id=0, group_id=0)
+            spec = replace(spec, user_id=0, group_id=0, groups=())
     elif runtime is not Runtime.PODMAN or not spec.user_id or _CGROUP_V2.exists():
         ignored = []
     if ignored:

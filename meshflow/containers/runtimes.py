@@ -108,6 +108,12 @@ def _podman_or_docker_command(runtime: Runtime, spec: ContainerSpec, name: str) 
             arguments.append("--userns=keep-id")
     else:
         arguments.append("--userns=host")  # A daemon may map users to others without rights here.
+    if runtime is Runtime.PODMAN and spec.user_id and spec.groups:
+        arguments.append("--group-add=keep-groups")  # Their numbers mean other groups in its namespace.
+    else:
+        arguments += [f"--group-add={each}" for each in spec.groups]
+    if spec.shared_memory_bytes is not None:
+        arguments.append(f"--shm-size={spec.shared_memory_bytes}")
     arguments += [
         f"--mount=type=bind,source={each.source},target={each.target}{'' if each.is_writable else ',readonly'}"
         for each in spec.mounts
@@ -133,6 +139,9 @@ def _podman_or_docker_command(runtime: Runtime, spec: ContainerSpec, name: str) 
 
 def _apptainer_command(spec: ContainerSpec) -> Invocation:
     arguments = ["apptainer", "--silent", "exec", "--containall", "--cleanenv", "--no-home", f"--pwd={WORKSPACE}"]
+    arguments.append("--no-eval")  # Otherwise, a shell would read the values of variables.
+    if spec.scratch:
+        arguments.append(f"--workdir={spec.scratch}")
     arguments += [f"--bind={each.source}:{each.target}:{'rw' if each.is_writable else 'ro'}" for each in spec.mounts]
     if spec.memory_bytes is not None:
         arguments += [f"--memory={spec.memory_bytes}", f"--memory-swap={spec.memory_bytes}"]

@@ -22,6 +22,7 @@ from typing import NamedTuple
 from meshflow.dependencies import states
 from meshflow.dependencies.paths import dependency_name
 from meshflow.protocol.dependencies import FILE, FOLDER
+from meshflow.system import file_times
 
 _SCRIPTS = (
     *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
@@ -202,14 +203,12 @@ def read_text(path: str) -> str:
     with suppress(OSError):
         found = states.status(path)
         if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_SCRIPT_BYTES:
-            return _text_of(
-                path, found.st_ino, found.st_size, found.st_ctime_ns if states.is_settled(found) else time.time_ns()
-            )
+            return _text_of(path, file_times.identity(path, found))
     return ""
 
 
 @lru_cache(maxsize=64)
-def _text_of(path: str, *_identity: int) -> str:
+def _text_of(path: str, _identity: object) -> str:
     with open(path, "rb", buffering=0) as file:
         return "" if b"\0" in (data := file.read()) else os.fsdecode(data)
 

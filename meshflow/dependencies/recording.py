@@ -20,6 +20,7 @@ from pathlib import PurePath
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
+from meshflow.system.file_times import latest_ns
 
 REFERENCED = "named"
 """The state of a file that compiled code may read or write, until the attempt has ended."""
@@ -117,7 +118,8 @@ class Recording:
                 self._mark_if_recent(name, path)
 
     def _mark_if_recent(self, name: str, path: str) -> None:
-        if self._is_recent(states.status_of(path)):
+        found = states.status_of(path)
+        if found is not None and self._is_recent(found) and self.started_ns - _TICK_NS <= found.st_ctime_ns:
             self._recent[name] = None
 
     def add_write(self, path: str) -> None:
@@ -177,7 +179,7 @@ class Recording:
             self.events.append(Dependency(Kind.UNKNOWN, f"{folder} has more than {_MAX_DEPENDENCIES:,} files"))
             return
         if len(entries) > _MAX_LISTED_FILES:
-            self._initial_states.setdefault(f"{folder}/", states.tree_state(folder))
+            self._initial_states.setdefault(f"{folder}/", states.tree_state(folder, is_lasting=True))
             return
         for path in (folder, *(entry.path for entry in entries if entry.is_dir(follow_symlinks=False))):
             self._folders[path] = None
@@ -189,7 +191,7 @@ class Recording:
         found = states.status_of(path)
         is_small = found is not None and found.st_size <= min(states.SMALL_BYTES, self._hash_budget_bytes)
         self._hash_budget_bytes -= found.st_size if found is not None and is_small else 0
-        return states.file_state(path, states.SMALL_BYTES if is_small else -1)
+        return states.lasting_state(path, states.SMALL_BYTES if is_small else -1)
 
     def dependencies(
         self, events: Sequence[Dependency], code: CodeVersion, is_compiled: Callable[[], bool]
@@ -231,7 +233,10 @@ class Recording:
         return min_bytes <= found.st_size <= states.written_bytes() - (self._written_before or 0)
 
     def _is_recent(self, found: os.stat_result | None) -> bool:
-        return found is not None and self.started_ns - _TICK_NS <= found.st_ctime_ns <= time.time_ns()
+        """Whether it may have changed since the attempt has started."""
+        if found is None or found.st_ctime_ns > time.time_ns():
+            return False
+        return self.started_ns - _TICK_NS <= latest_ns(found.st_ctime_ns)
 
     def _program_dependencies(self) -> Iterator[Dependency]:
         created = (entry.path for folder in self._folders for entry in states.entries_of(folder))
@@ -276,7 +281,7 @@ class Recording:
             return None
         if self._is_recent(found) and self._is_output(path):
             return Dependency(Kind.WROTE, name, FILE)
-        is_unstable = self._is_recent(found) and found.st_ctime_ns > self.started_ns
+        is_unstable = self._is_recent(found) and latest_ns(found.st_ctime_ns) > self.started_ns
         return Dependency(Kind.READ, name, _UNSTABLE if is_unstable else self._state(path))
 
     def _with_effects(self, found: list[Dependency], code: CodeVersion) -> list[Dependency]:
@@ -306,7 +311,10 @@ def _limit_size(found: list[Dependency], code: CodeVersion) -> tuple[Dependency,
         counts = Counter(os.path.dirname(each.name) for each in found if each.kind in files)
         large = {folder: None for folder, count in counts.items() if count > _MAX_FILES_PER_FOLDER}
         found = [
-            *(Dependency(Kind.TREE, folder, states.tree_state(code.path_of(folder))) for folder in large),
+            *(
+                Dependency(Kind.TREE, folder, states.tree_state(code.path_of(folder), is_lasting=True))
+                for folder in large
+            ),
             *(
                 each
                 for each in found

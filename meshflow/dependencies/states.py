@@ -4,7 +4,6 @@ import os
 import posix
 import stat
 import sys
-import time
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -14,12 +13,15 @@ from hashlib import blake2b
 from meshflow.interpreter import byte_code
 from meshflow.protocol.dependencies import ABSENT, DIGITS, FILE, FOLDER
 from meshflow.sources import shared_libraries
+from meshflow.system import file_times
 
 SMALL_BYTES = 1024 * 1024
 """Larger files are known by their size and time."""
 
-_SETTLED_NS = 100_000_000
-"""A file that has just changed may change again within one tick of the clock that sets its times."""
+_FRESH_BYTES = 64 * 1024 * 1024
+"""Up to this size, reading a file is quicker than waiting for the next second."""
+
+_BLOCK_BYTES = 64 * 1024
 
 _CACHES = ("__pycache__", ".ipynb_checkpoints", ".meshflow")
 """Entries that come and go without the user."""
@@ -41,11 +43,6 @@ def kind_of(found: os.stat_result | None) -> str:
     return ABSENT if found is None else FOLDER if stat.S_ISDIR(found.st_mode) else FILE
 
 
-def is_settled(found: os.stat_result) -> bool:
-    """Whether the next change of this file will give it another time."""
-    return time.time_ns() - found.st_ctime_ns > _SETTLED_NS
-
-
 def file_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
     """A digest of the file if it has at most `max_bytes`, and otherwise its size and time. For all that is no regular
     file, its kind."""
@@ -54,9 +51,28 @@ def file_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
         return kind_of(found)
     if found.st_size <= max_bytes:
         with suppress(OSError):
-            identity = found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
-            return (_digest if is_settled(found) else _digest.__wrapped__)(path, identity)
+            return _digest(path, file_times.identity(path, found))
     return f"{found.st_size} {found.st_mtime_ns}"
+
+
+def lasting_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
+    """As `file_state`, to be recorded. While a coarse disk could hide a change of a large file, its size and time are
+    followed by its digest."""
+    found = status_of(path)
+    if found is not None and found.st_size > _FRESH_BYTES:
+        _settle(path, found)
+    elif found is not None and found.st_size > max_bytes and file_times.unsettled_s(path, found.st_ctime_ns, 0.0):
+        return _with_digest(path, file_state(path, -1))
+    return file_state(path, max_bytes)
+
+
+def _with_digest(path: str, state: str) -> str:
+    return f"{state} {file_state(path, _FRESH_BYTES)}" if " " in state else state
+
+
+def _settle(path: str, found: os.stat_result | None) -> None:
+    if found is not None and file_times.is_whole(found.st_ctime_ns):
+        file_times.wait(file_times.unsettled_s(path, found.st_ctime_ns))
 
 
 def written_bytes() -> int:
@@ -82,13 +98,19 @@ def program_state(path: str) -> str:
 
 def file_state_like(path: str, before: str) -> str:
     """The state of a file, in the form that its state `before` has."""
-    return program_state(path) if before.endswith(" bytes") else file_state(path, -1 if " " in before else SMALL_BYTES)
+    if before.endswith(" bytes"):
+        return program_state(path)
+    state = file_state(path, -1 if " " in before else SMALL_BYTES)
+    return _with_digest(path, state) if before.startswith(f"{state} ") else state
 
 
 @lru_cache(maxsize=4096)
 def _digest(path: str, _identity: object) -> str:
+    digest = blake2b(digest_size=DIGITS // 2)
     with open(path, "rb", buffering=0) as file:
-        return blake2b(file.read(), digest_size=DIGITS // 2).hexdigest()
+        while block := file.read(_BLOCK_BYTES):
+            digest.update(block)
+    return digest.hexdigest()
 
 
 def folder_state(path: str, patterns: str = "", among: Container[str] | None = None) -> str:
@@ -121,10 +143,13 @@ def walk(path: str) -> Iterator[os.DirEntry[str]]:
             yield from walk(entry.path)
 
 
-def tree_state(path: str) -> str:
-    """A digest of the names, sizes and times of all files below a folder."""
+def tree_state(path: str, *, is_lasting: bool = False) -> str:
+    """A digest of the names, sizes and times of all files below a folder. `is_lasting`: it is to be recorded, so files
+    of this second are waited for."""
     digest = blake2b(digest_size=DIGITS // 2)
     for entry in walk(path):
+        if is_lasting:
+            _settle(entry.path, status_of(entry.path))
         digest.update(os.fsencode(f"{entry.path[len(path) :]}\0{file_state(entry.path, -1)}\0"))
     return digest.hexdigest()
 

@@ -21,6 +21,7 @@ from meshflow.interpreter.python_version import PYTHON
 from meshflow.interpreter.user_code import source_of
 from meshflow.pickling.initializer import Initialized
 from meshflow.protocol.graph import LISTS, OF_LISTS, Ingredients
+from meshflow.system import file_times
 
 _DIGITS = 24
 """There may be a hundred thousand fingerprints, and they are keys of the cache."""
@@ -153,7 +154,7 @@ def side_effects_context(modules: Iterable[ModuleType]) -> Context:
         with suppress(OSError):
             file = file_of(module)
             state = os.stat(source := source_of(file))
-            statements, words = _statements(source, state.st_ctime_ns, state.st_size)
+            statements, words = _statements(source, *file_times.identity(source, state))
             if statements:
                 values = [each for each in map(vars(module).get, words) if isinstance(each, str | int | float)]
                 found[f"the top level of {os.path.basename(file)} ({module.__name__})"] = statements, values

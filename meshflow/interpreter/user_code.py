@@ -9,6 +9,7 @@ from operator import is_
 from types import ModuleType
 
 from meshflow.interpreter.loaded_modules import file_of, is_installed
+from meshflow.system import file_times
 
 script = ""
 """The file of the script that is being imported or packed; empty: the code is that of the running program."""
@@ -81,4 +82,4 @@ def stamp_of(path: str) -> tuple[int, int]:
         status = os.stat(path)
     except OSError:
         return 0, 0
-    return status.st_ctime_ns, status.st_ino
+    return file_times.identity(path, status)[:2]

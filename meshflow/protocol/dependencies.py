@@ -52,7 +52,7 @@ class Kind(StrEnum):
     MODULE = "module"
     """An imported module of the snapshot: a digest of its code, and of the values that the script has set in it."""
     READ = "read"
-    """A file: a digest of its content, or its size and time."""
+    """A file: a digest of its content, or its size and time, which a digest may follow."""
     EXISTS = "exists"
     """A path: `ABSENT`, `FILE` or `FOLDER`."""
     LINK = "link"
@@ -183,6 +183,11 @@ def changed_entries(dependency: Dependency, state: str) -> list[str]:
     before, now = (dict.fromkeys(filter(None, each.split("\n"))) for each in (dependency.state, state))
     start = f"{dependency.name.rstrip('/')}/" if dependency.kind is Kind.LISTED else ""
     return [start + name for name in {**now, **before} if (name in before) != (name in now)]
+
+
+def brief_state(state: str) -> str:
+    """The state of a file without a digest after its size and time, which only some attempts have taken."""
+    return " ".join(state.split(" ")[:2])
 
 
 def reason_of(dependency: Dependency, state: str, entry: str = "") -> str:

@@ -18,7 +18,7 @@ from pathlib import Path
 from meshflow.errors import UsageError
 from meshflow.replication.certificates import Certificates
 from meshflow.replication.folder import Identity, ReplicaFolder
-from meshflow.store.host_file import network_file_system
+from meshflow.system.file_systems import network_file_system
 
 PORT = 27717
 """The port of a server, unless it is taken."""

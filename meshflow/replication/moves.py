@@ -27,7 +27,7 @@ from meshflow.replication.folder import ReplicaFolder
 from meshflow.replication.mongod import Server, find_program, free_port
 from meshflow.store.base import Store
 from meshflow.store.export import Item, digest, import_items
-from meshflow.store.host_file import check_host, mark_of, network_file_system
+from meshflow.store.host_file import check_host, mark_of
 from meshflow.store.location import EMBEDDED_FILE, Location, note_location, read_location
 from meshflow.store.mongo import Fence, check_fits
 from meshflow.store.sqlite import SqliteStore
@@ -35,6 +35,7 @@ from meshflow.store.sqlite_export import export_file
 from meshflow.store.sqlite_move import moved_to, moving
 from meshflow.store.value_files import ValueFiles
 from meshflow.system.durable_files import sync_folder
+from meshflow.system.file_systems import network_file_system
 
 _START_S = 90.0
 """The time for a server to start and to become primary, on a busy host."""

@@ -16,6 +16,7 @@ from importlib.machinery import ModuleSpec, all_suffixes
 from typing import NamedTuple
 
 from meshflow.interpreter.installed_packages import version_in
+from meshflow.system.file_stamps import stamp
 
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
@@ -52,7 +53,7 @@ def installed() -> Iterator[Distribution]:
     """The distributions on `sys.path`."""
     for entry in sys.path:
         with suppress(OSError):
-            yield from _in_folder(os.path.abspath(entry), os.stat(entry or ".").st_mtime_ns)
+            yield from _in_folder(os.path.abspath(entry), stamp(entry or ".")[1])
 
 
 def version_of(package: str, folders: Sequence[str]) -> str:

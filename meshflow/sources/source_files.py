@@ -4,7 +4,6 @@ import os
 import re
 import stat
 import sys
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import blake2b
@@ -12,14 +11,13 @@ from importlib.machinery import all_suffixes
 from typing import NamedTuple
 
 from meshflow.sources import shared_libraries
+from meshflow.system import file_times
 
 SUFFIXES = tuple(all_suffixes())
 PACKAGE = "/__init__.py"
 ALWAYS_INSTALLED = sys.stdlib_module_names | {"meshflow"}
 PLUGINS = "importlib.metadata.entry_points"
 """Code that uses this function may import the entry points of any distribution."""
-_SETTLED_NS = 100_000_000
-"""A file that has just changed may change again within one tick of the clock that sets its times."""
 _DIGEST_BYTES = 16
 _IMPORT = re.compile(
     rb"^[ \t]*(?:from[ \t]+(\.*[A-Za-z_][\w.]*|\.+)(?:[ \t]+import[ \t]+(\([^)]*|[^\n#;]*))?|import[ \t]+([\w., \t]+))",
@@ -86,18 +84,16 @@ def stat_file(path: str) -> Iterator[FileEntry]:
 
 def file_info(found: FileEntry) -> FileInfo | None:
     """The information about a file; None if it cannot be read."""
-    path, at = found.path, found.state.st_ctime_ns
-    state = found.size, found.state.st_mtime_ns, at, found.state.st_ino
+    path, state = found.path, file_times.identity(found.path, found.state)
     known = _file_cache.get(path)
     if known is None or known.state != state:
-        is_settled = abs(time.time_ns() - at) > _SETTLED_NS
         try:
             data, _ = read_file(path)
         except OSError:
             return None
         imports = parse_imports(data) if path.endswith(".py") else {}
         libraries = shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else []
-        known = _file_cache[path] = FileInfo(state if is_settled else (), digest_of(data), imports, libraries)
+        known = _file_cache[path] = FileInfo(state, digest_of(data), imports, libraries)
     return known
 
 

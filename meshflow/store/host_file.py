@@ -1,9 +1,10 @@
 """Prevents several hosts from using the same SQLite file, because its write-ahead log is shared through memory, which
 works only within one host.
 
-SQLite does not notice if two hosts use one file on a network file system, and the file is then damaged. So on such a
-file system, the first host marks a file as its own, with a link beside it: `store.sqlite.host -> lab-a`. Another host
-that shares the folder puts its embedded store beside it, and cannot open any file that belongs to a different host.
+SQLite does not notice if two hosts use one file on a network file system, and the file is then damaged. So unless a
+file system is known to be local, the first host marks a file as its own, with a link beside it:
+`store.sqlite.host -> lab-a`. Another host that shares the folder puts its embedded store beside it, and cannot open any
+file that belongs to a different host.
 
 A host cannot know whether it exports its own disk. So there it makes a mark too: a plain file with its name, instead of
 the link. Other hosts respect it, and this host does so under any name, as a laptop or a container has.
@@ -13,7 +14,6 @@ Slurm says that all its jobs have ended. A process outside of a job makes the ma
 when it ends. The embedded store is never taken over.
 """
 
-import ctypes
 import os
 import socket
 import time
@@ -23,88 +23,10 @@ from pathlib import Path
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.store.batch_jobs import has_ended, own_job
+from meshflow.system.file_systems import network_file_system
 
 _TRY_COUNT, _PAUSE_S = 20, 0.05
 """For a mark that another process is replacing."""
-
-_NETWORK = {
-    0x6969: "NFS",
-    0x517B: "SMB",
-    0xFF534D42: "CIFS",
-    0xFE534D42: "SMB",
-    0x0BD00BD0: "Lustre",
-    0x00C36400: "Ceph",
-    0x47504653: "GPFS",
-    0x19830326: "BeeGFS",
-    0xAAD7AAEA: "PanFS",
-    0x5346414F: "AFS",
-    0x6B414653: "AFS",
-    0x73757245: "Coda",
-    0x20030528: "OrangeFS",
-    0x7461636F: "OCFS2",
-    0x01161970: "GFS2",
-    0xBEEFDEAD: "StorNext",
-    0x61636673: "ACFS",
-    0x013111A8: "IBRIX",
-    0x786F4256: "a shared folder of VirtualBox",
-    0xBACBACBC: "a shared folder of VMware",
-    0x7C7C6673: "a shared folder of Parallels",
-}
-"""The names of network file systems, by the number that statfs(2) returns as `f_type`."""
-
-_MEMORY = (0x01021994, 0x858458F6)
-"""tmpfs and ramfs."""
-
-_FUSE = 0x65735546
-_NETWORK_FUSE = (
-    "sshfs",
-    "gluster",
-    "ceph",
-    "mfs",
-    "quobyte",
-    "juicefs",
-    "lizardfs",
-    "rclone",
-    "s3fs",
-    "davfs",
-    "dfuse",
-    "daos",
-    "seaweed",
-    "gcsfuse",
-    "blobfuse",
-    "goofys",
-)
-"""Parts of the names of FUSE file systems that several hosts can share. Others are disks of this host."""
-
-
-def network_file_system(folder: Path) -> str:
-    """The kind of network file system that contains `folder`, or will contain it; empty: it is on a disk of this
-    host."""
-    while not folder.exists() and folder != folder.parent:
-        folder = folder.parent
-    kind = _file_system(folder)
-    return _network_fuse(folder) if kind == _FUSE else _NETWORK.get(kind, "")
-
-
-def is_in_memory(folder: Path) -> bool:
-    """Whether the files of an existing folder take memory."""
-    return _file_system(folder) in _MEMORY
-
-
-def _file_system(folder: Path) -> int:
-    answer = (ctypes.c_long * 64)()  # This is larger than any `struct statfs`, which begins with `f_type`.
-    return 0 if ctypes.CDLL(None).statfs(os.fsencode(folder), answer) else int(answer[0] & 0xFFFFFFFF)
-
-
-def _network_fuse(folder: Path) -> str:
-    device = folder.stat().st_dev
-    number = f"{os.major(device)}:{os.minor(device)}"
-    for line in Path("/proc/self/mountinfo").read_text("utf-8", "replace").splitlines():
-        mount, _, system = line.partition(" - ")
-        if mount.split()[2] == number:
-            kind = system.split()[0]
-            return kind if any(name in kind for name in _NETWORK_FUSE) else ""
-    return ""
 
 
 @cache

@@ -23,6 +23,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.store.host_file import check_host
 from meshflow.store.lock_holder import describe_lock_holders
 from meshflow.store.rules import OPEN_STATES
+from meshflow.store.sqlite_lock import check_locks
 from meshflow.store.value_files import ValueFiles
 
 _APPLICATION_ID = 0x4D455346  # "MESF"; distinguishes a store from the files of other programs
@@ -121,6 +122,7 @@ def connect(path: Path, busy_s: float, migrations: Sequence[Sequence[str]] = MIG
         )
     try:
         _make_folder(path.parent)
+        check_locks(path)
         check_host(path)
         is_new = not path.exists() or path.stat().st_size == 0
         connection = sqlite3.connect(path, timeout=busy_s, isolation_level=None, check_same_thread=False)

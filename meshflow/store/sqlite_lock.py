@@ -8,17 +8,34 @@ file.
 
 import fcntl
 import os
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshflow.errors import StoreUnavailable
+from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.store.lock_holder import describe_lock_holders, resume_lock_holder
 
 _POLL_S = 0.25
 """The pause between two checks of the holder of the lock."""
+
+
+def check_locks(path: Path) -> None:
+    """Refuse a store in a folder whose file system has no locks, as on the compute nodes of some clusters.
+
+    Raises:
+        StoreError: it has none.
+    """
+    with suppress(OSError), tempfile.TemporaryFile(dir=path.parent) as file:  # A store may be only for reading.
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as problem:
+            raise StoreError(
+                f"the store {path} is on a file system without locks ({problem}); "
+                "name a file on a local disk with --store, or put MESHFLOW_STATE_DIR there"
+            ) from None
 
 
 class WriteLock:

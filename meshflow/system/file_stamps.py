@@ -1,7 +1,10 @@
 """The state of files, by which a node notices that the packages of a fork server have changed."""
 
 import os
+import time
 from collections.abc import Iterable, Sequence
+
+from meshflow.system.file_times import is_whole, latest_ns
 
 Stamp = tuple[str, int]
 """A path, and the time of its last change in nanoseconds; 0: there is no such file."""
@@ -11,9 +14,13 @@ CHANGING = -1
 
 
 def stamp(path: str, read_ns: int | None = None) -> Stamp:
-    """The state of a file. If it has changed after the time `read_ns`, the stamp is outdated from the beginning."""
+    """The state of a file. If it has changed after the time `read_ns`, the stamp is outdated from the beginning. So
+    it is if its disk keeps whole seconds, and that of its change has not ended."""
     changed_ns = _changed_ns(path)
-    return path, CHANGING if read_ns is not None and changed_ns > read_ns else changed_ns
+    if read_ns is not None and latest_ns(changed_ns) > read_ns:
+        return path, CHANGING
+    is_open = is_whole(changed_ns) and changed_ns <= (now_ns := time.time_ns()) < latest_ns(changed_ns)
+    return path, now_ns if is_open else changed_ns
 
 
 def are_current(stamps: Iterable[Sequence[object]]) -> bool:

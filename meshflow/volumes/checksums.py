@@ -16,11 +16,13 @@ from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from meshflow.system import file_times
+
 LARGE_BYTES = 1 << 20
 """Reading a smaller file costs little more than reading a note."""
 
-_TICK_S, _COARSE_TICK_S = 0.025, 2.1
-"""The longest ticks of the clocks of disks that keep fractions of a second, and of those that do not."""
+_TICK_S = 0.025
+"""The longest tick of a good disk, with little margin, because steps wait for it."""
 
 _BLOCK_BYTES = 1 << 18
 _MAX_REMEMBERED = 50_000
@@ -69,14 +71,10 @@ def stamp_of(found: Mapping[str, Any]) -> str:
 def unsettled_s(found: Mapping[str, Any]) -> float:
     """For how long a change of this file may still leave its stamp as it is."""
     if "ctime_ns" in found:
-        changed_at, tick_s = found["ctime_ns"] / 1e9, _TICK_S if found["ctime_ns"] % 10**9 else _COARSE_TICK_S
-    elif isinstance(found.get("mtime"), datetime) and not found.get("ETag"):
-        changed_at, tick_s = found["mtime"].timestamp(), _COARSE_TICK_S
-    else:
-        return 0.0
-    age_s = time.time() - changed_at
-    # A time far ahead is from the clock of a server, and does not tell the age.
-    return max(0.0, tick_s - age_s) if age_s > -_COARSE_TICK_S else 0.0
+        return file_times.unsettled_s(found["name"], found["ctime_ns"], _TICK_S)
+    if isinstance(found.get("mtime"), datetime) and not found.get("ETag"):
+        return max(0.0, float(found["mtime"].timestamp()) + file_times.COARSE_TICK_S - time.time())
+    return 0.0
 
 
 def digest(file: Any) -> tuple[int, str]:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
 from pathlib import Path
-from stat import S_ISREG
+from stat import S_IMODE, S_IRWXU, S_ISREG
 from tempfile import gettempdir
 from typing import Any
 
@@ -239,6 +239,9 @@ class Connection:
     def _make_folder(self, path: str) -> None:
         if self._is_local and self._fs.exists(path[: path.rfind("/") + 1]):
             return
+        if self._is_local and path.startswith(self._path(f"{RESERVED}/")):
+            self._make_reserved(path.rpartition("/")[0])
+            return
         # Buckets have no folders, and creating one would create the bucket.
         if not hasattr(self._fs, "async_impl") or not self._fs.async_impl:
             folder = path.rpartition("/")[0]
@@ -247,6 +250,15 @@ class Connection:
                     self._fs.makedirs(folder, exist_ok=True)
                     return
             self._fs.makedirs(folder, exist_ok=True)
+
+    def _make_reserved(self, folder: str) -> None:
+        """Whoever may write to the volume needs these folders too, so they get its permissions, whatever the umask."""
+        if (parent := folder.rpartition("/")[0]) != self._top and not self._fs.exists(parent):
+            self._make_reserved(parent)
+        with suppress(FileExistsError):
+            os.mkdir(folder)
+            with suppress(OSError):  # Not every filesystem has permissions.
+                os.chmod(folder, S_IMODE(status(f"{self._top}/").st_mode) | S_IRWXU)
 
     def _missing(self, key: str) -> MissingFile:
         hint = spelling_hint(key)

@@ -22,10 +22,6 @@ _OWNER_MODE = 0o600
 """The permissions that the owner of a copy needs to work on it."""
 
 
-_COARSE_S = 2.0
-"""Servers may report the time of a change only in whole seconds."""
-
-
 class Downloads(FileStates):
     """The part of a `Storage` that reads files."""
 
@@ -44,7 +40,7 @@ class Downloads(FileStates):
         found = self._info(path, key)
         for _ in range(TRIES):
             state = self._state(path, found)
-            if self.is_remote and (cached := file_cache.fetch(state, Path(target), _settled_at(found))):
+            if self.is_remote and (cached := file_cache.fetch(state, Path(target))):
                 self._copy_metadata(found, target)
                 return cached
             is_settled = not unsettled_s(found)
@@ -53,7 +49,8 @@ class Downloads(FileStates):
             size, sha256 = known[:2] if known else size_and_checksum(target)
             before, found = found, self._info(path, key)
             if self._state(path, found) == state:
-                self._cache_checksum(state, sha256)
+                if is_settled or known:
+                    self._cache_checksum(state, sha256)
                 if is_settled and not known:
                     self._remember(key, FileState(size, sha256, stamp_of(before)))
                 self._copy_metadata(found, target)
@@ -138,10 +135,3 @@ class Downloads(FileStates):
         mode = found["mode"] if self._is_local else getattr(ref, "mode", None)  # Those of version 0.1.0 have none.
         if mode is not None:
             os.chmod(target, mode & MODE | _OWNER_MODE)
-
-
-def _settled_at(found: Mapping[str, Any]) -> float:
-    """The time from which the information of a volume about a file belongs to one content only, in seconds since the
-    epoch."""
-    changed_at = found.get("mtime")
-    return changed_at.timestamp() + _COARSE_S if isinstance(changed_at, datetime) else 0.0

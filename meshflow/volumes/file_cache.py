@@ -26,22 +26,19 @@ _BLOCK_BYTES = 1 << 20
 
 
 def record_checksum(state: str, sha256: str) -> None:
-    """Store the checksum of the file with this `state`, a digest of the information of the volume about it."""
+    """Store the checksum of the file with this `state`, a digest of its settled properties on the volume."""
     with suppress(OSError):
         link = _folder() / f"@{state}"
         link.unlink(missing_ok=True)
         link.symlink_to(sha256)
 
 
-def fetch(state: str, target: Path, changed_at: float = 0.0) -> tuple[int, str] | None:
+def fetch(state: str, target: Path) -> tuple[int, str] | None:
     """Copy the file with this `state` (see `record_checksum`) into a new one. Returns its size and checksum, or None if
-    it is not here. Notes count only if they are later than `changed_at`, in seconds since the epoch."""
+    it is not here."""
     with suppress(OSError):
         folder = _folder()
-        link = folder / f"@{state}"
-        if link.lstat().st_mtime <= changed_at:
-            return None
-        sha256 = os.readlink(link)
+        sha256 = os.readlink(folder / f"@{state}")
         cached = folder / sha256
         digest, size = hashlib.sha256(), 0
         with cached.open("rb") as source, target.open("wb") as copy:

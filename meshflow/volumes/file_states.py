@@ -2,11 +2,11 @@
 
 import hashlib
 import os
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from meshflow.system import file_times
 from meshflow.volumes import checksums, file_cache
 from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
 from meshflow.volumes.connection import TRIES, Access, Connection, StrPath, version_key
@@ -102,7 +102,7 @@ class FileStates(Connection):
             raise FileChanged(f"file {key!r} would have to be read")
         if found["size"] < checksums.LARGE_BYTES or not self._is_local or self._access is not Access.FULL:
             return self._read_content(key, found)
-        time.sleep(unsettled_s(found))  # Shorter than a second reading.
+        file_times.wait(unsettled_s(found))  # Shorter than a second reading.
         lock = self._path(f"{RESERVED}/{_note_name(key)}.lock")
         with suppress(OSError):
             self._make_folder(lock)

@@ -66,7 +66,7 @@ def sources_of(master: str, names: list[str]) -> Iterator[Source]:
                 passed.append(Dependency(Kind.EXISTS, path, ABSENT))
             for each in found:
                 own = os.path.join(os.path.dirname(path), each)
-                used = (*passed, Dependency(Kind.READ, own, states.file_state(own)))
+                used = (*passed, Dependency(Kind.READ, own, states.lasting_state(own)))
                 yield Source(os.path.join(os.path.dirname(name), each), own, used)
             if found:
                 break

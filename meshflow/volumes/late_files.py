@@ -2,12 +2,11 @@
 minute that a file is missing, or what it was."""
 
 import logging
-import os
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TypeVar
 
+from meshflow.system import file_systems
 from meshflow.volumes.storage import FileChanged, MissingFile, Storage
 
 T = TypeVar("T")
@@ -15,8 +14,6 @@ T = TypeVar("T")
 _WAIT_S = 60.0
 _LOCAL_WAIT_S = 1.0
 """On a disk of this host, only another step that is replacing the file can hide it."""
-_LOCAL_DISKS = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "tmpfs", "overlay", "vfat", "exfat", "ntfs3")
-_MOUNTS = "/proc/self/mounts"
 _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.05, 3.0
 
 _log = logging.getLogger(__name__)
@@ -31,7 +28,7 @@ def when_visible(storage: Storage, key: str, use: Callable[[], T]) -> T:
         except (MissingFile, FileChanged) as problem:
             if storage.folder is None:
                 raise
-            is_local = _filesystem_of(f"{storage.folder}/{key}") in _LOCAL_DISKS
+            is_local = file_systems.is_local(f"{storage.folder}/{key}")
             if time.monotonic() - began_at >= (_LOCAL_WAIT_S if is_local else _WAIT_S):
                 raise
             if pause_s == _FIRST_PAUSE_S and not is_local:
@@ -39,12 +36,3 @@ def when_visible(storage: Storage, key: str, use: Callable[[], T]) -> T:
         time.sleep(pause_s)
         pause_s = min(_MAX_PAUSE_S, 2 * pause_s or _FIRST_PAUSE_S)
         storage.refresh(key)
-
-
-def _filesystem_of(path: str) -> str:
-    """The type of the filesystem that has this path, or would have it; empty: it is unknown."""
-    path, kinds = f"{os.path.realpath(path)}/", {"": ""}
-    with suppress(OSError), open(_MOUNTS, "rb") as mounts:
-        for _, point, kind, *_ in map(bytes.split, mounts):
-            kinds[os.fsdecode(point.decode("unicode_escape").encode("latin-1")).rstrip("/") + "/"] = kind.decode()
-    return kinds[max(filter(path.startswith, kinds), key=len)]

@@ -1,13 +1,11 @@
 """The names in a folder of this host. Each instance of a map may search the same large folder, so they are kept."""
 
 import os
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 
-_SETTLED_NS = 2_000_000_000
-"""A folder that has changed more recently may change again without getting another time."""
+from meshflow.system import file_times
 
 
 def names_in(path: str) -> Sequence[str]:
@@ -16,10 +14,7 @@ def names_in(path: str) -> Sequence[str]:
     Raises:
         OSError: the folder cannot be listed.
     """
-    status = os.stat(path)
-    if time.time_ns() - status.st_ctime_ns < _SETTLED_NS:
-        return _list(path)
-    return _kept(path, status.st_ino, status.st_ctime_ns)
+    return _list(path, file_times.identity(path, os.stat(path)))
 
 
 def broken_links_in(path: str) -> list[str]:
@@ -29,11 +24,7 @@ def broken_links_in(path: str) -> list[str]:
     return []
 
 
-def _list(path: str) -> Sequence[str]:
+@lru_cache(maxsize=8)
+def _list(path: str, _identity: object) -> Sequence[str]:
     with os.scandir(path) as entries:
         return sorted(each.name + "/" * each.is_dir() for each in entries if each.is_file() or each.is_dir())
-
-
-@lru_cache(maxsize=8)
-def _kept(path: str, *_state: int) -> Sequence[str]:
-    return _list(path)

@@ -13,13 +13,12 @@ from functools import cache
 from typing import Any, BinaryIO
 
 from meshflow.dependencies.states import status
+from meshflow.system.file_systems import is_native
 
 _CLONE = 0x40049409
 """FICLONE of Linux: the copy shares the blocks of its original until one of them is written."""
 
 _BLOCK_BYTES = 1 << 30
-
-_DISK_TYPES = ("ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "tmpfs", "overlay")
 
 
 class LocalFolder:
@@ -30,7 +29,7 @@ class LocalFolder:
     def info(self, path: str) -> dict[str, Any]:
         """The properties of a file or directory."""
         try:
-            return _properties(status(path))
+            return _properties(path, status(path))
         except NotADirectoryError:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path) from None
 
@@ -120,9 +119,10 @@ class LocalFolder:
         """Do nothing: there is no cache."""
 
 
-def _properties(found: os.stat_result) -> dict[str, Any]:
+def _properties(path: str, found: os.stat_result) -> dict[str, Any]:
     """The status of a file in the form of fsspec, with exact times."""
     return {
+        "name": path,
         "size": found.st_size,
         "type": "directory" if stat.S_ISDIR(found.st_mode) else "file",
         "mode": found.st_mode,
@@ -146,12 +146,8 @@ def _open_regular(path: str) -> int:
 @cache
 def is_own_disk(path: str) -> bool:
     """Whether this folder is on a disk of this host, not of a server, and programs on it can be run."""
-    with suppress(OSError, IndexError), open("/proc/self/mounts", "rb") as mounts:
-        real = os.fsencode(os.path.join(os.path.realpath(path), ""))
-        rows = [line.split() for line in mounts]
-        above = [row for row in rows if real.startswith(os.path.join(row[1].replace(b"\\040", b" "), b""))]
-        _, _, kind, options, *_ = sorted(above, key=lambda row: len(row[1]))[-1]
-        return kind.decode() in _DISK_TYPES and b"noexec" not in options.split(b",")
+    with suppress(OSError):
+        return is_native(path) and not os.statvfs(path).f_flag & os.ST_NOEXEC
     return False
 
 

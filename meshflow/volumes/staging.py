@@ -24,9 +24,11 @@ from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.system.file_times import is_whole, unsettled_s
 from meshflow.volumes import file_cache, hdf5_links, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree, spelling_hint, trees_of
 from meshflow.volumes.late_files import when_visible
@@ -101,6 +103,8 @@ class Staging:
         """Files that may stay on this node after the step, with their checksums and stamps."""
         self._inputs: dict[str, _Stamp] = {}
         """The inputs, with their stamps."""
+        self._fresh: dict[str, str] = {}
+        """The checksums of the copies that have the present second as their time, which a change would keep."""
         self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
         self._masters: list[_Master] = []
@@ -211,7 +215,9 @@ class Staging:
     def _is_input(self, file: Path) -> bool:
         """Whether the file is an input that the step has not changed, or one that did not arrive."""
         path = str(file)
-        return path in self._inputs and self._inputs[path] in (None, _stamp(path))
+        if path not in self._inputs or self._inputs[path] not in (None, _stamp(path)):
+            return False
+        return path not in self._fresh or size_and_checksum(path)[1] == self._fresh[path]
 
     def _stage_input(self, wanted: str | FileRef, outputs: set[str], folder: str) -> None:
         name = str(wanted)
@@ -389,7 +395,9 @@ class Staging:
 
     def _record_input(self, name: str, storage: Storage, path: str, size: int, sha256: str) -> None:
         self.sizes[name] += size
-        self._inputs[path] = _stamp(path)
+        stamp = self._inputs[path] = _stamp(path)
+        if stamp and is_whole(stamp[0]) and unsettled_s(path, stamp[0]) and not os.path.islink(path):
+            self._fresh[path] = sha256
         if path.endswith(hdf5_links.SUFFIXES):
             key = path.removeprefix(self._working_folder.path)
             self._masters.append(_Master(storage, path, "" if storage.folder is None else storage.folder + key))

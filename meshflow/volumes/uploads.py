@@ -198,19 +198,21 @@ class Uploads(FileStates):
         return None
 
     def _archive(self, path: str, sha256: str) -> None:
-        """Also keep a file under a second name. If the filesystem cannot copy it, it is moved there: its first name is
-        missing until the new file replaces it, and in the meantime a search by its checksum finds it."""
+        """Also keep a file under a second name. Not every filesystem can link or copy, and Linux links no file of
+        another user. Then it is moved there: its first name is missing until the new file replaces it, and in the
+        meantime a search by its checksum finds it."""
         old = self._version_path(sha256)
         if self._fs.exists(old):
             return
         self._make_folder(old)
-        if self._is_local:
-            with suppress(FileExistsError):
-                os.link(path, old)
-            return
+        refusal = OSError if self._is_local else NotImplementedError
         try:
-            self._fs.cp_file(path, old)
-        except NotImplementedError:
+            if self._is_local:
+                with suppress(FileExistsError):
+                    os.link(path, old)
+            else:
+                self._fs.cp_file(path, old)
+        except refusal:
             with suppress(FileNotFoundError):  # As above.
                 self._fs.mv(path, old)
 

@@ -1,7 +1,8 @@
 """The folder in which a step with files works, on the disk of its volume or on the one that `TMPDIR` names.
 
 A process that is killed cannot put its folder among the `failed_folders`, so the next step on this host does. A lock
-shows whether a folder is still in use; the kernel releases it when the process ends.
+shows whether a folder is still in use; the kernel releases it when the process ends. The lock of a folder is
+seen only through the same mount of the same kernel, and `TMPDIR` may be shared. So a name tells where its lock is.
 
 Making and removing folders costs more than a short command. So the next instance of a step gets the emptied folder of
 the one before it, under a new name, if it is as it was made and no program of that instance still runs.
@@ -14,6 +15,8 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import cache
+from hashlib import blake2b
 from pathlib import Path
 from tempfile import gettempdir
 from typing import NamedTuple, Self
@@ -21,6 +24,8 @@ from typing import NamedTuple, Self
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError, StopTask
+from meshflow.system import control_groups
+from meshflow.system.file_systems import is_local
 from meshflow.volumes import failed_folders
 from meshflow.volumes.keys import format_keys
 
@@ -51,7 +56,7 @@ class WorkingFolder:
     def __init__(self, area: Path | None = None, layout: Layout | None = None) -> None:
         """It is in `area` (None: `TMPDIR`). Only one with a `layout` may serve again."""
         self._place, self._layout = os.fspath(area or gettempdir()), layout
-        self.path = f"{self._place}/{_PREFIX}{os.urandom(6).hex()}"
+        self.path = f"{self._place}/{_PREFIX}{_origin(self._place)}-{os.urandom(6).hex()}"
         self._made: dict[str, object] = {}
         """The identities of the folders that were made for the step, by their trees; the top is the empty text."""
         self._lock = -1
@@ -147,6 +152,27 @@ def working_folder() -> Iterator[Path]:
     """A new `WorkingFolder` in `TMPDIR`."""
     with WorkingFolder() as folder:
         yield Path(folder.path)
+
+
+def _origin(place: str) -> str:
+    """This host, its present boot, and the mount of this place, with dots between them."""
+    return f"{_host_and_boot()}.{status(place).st_dev:x}"
+
+
+@cache
+def _host_and_boot() -> str:
+    names = os.uname().nodename, control_groups.read("/proc/sys/kernel/random", "boot_id")
+    return ".".join(blake2b(os.fsencode(each), digest_size=3).hexdigest() for each in names)
+
+
+def _would_show_lock(folder: Path) -> bool:
+    """Whether the lock of this folder is seen here, or its host has restarted since."""
+    own_host, own_boot, own_mount = _origin(str(folder.parent)).split(".")
+    match folder.name.removeprefix(_PREFIX).partition("-")[0].split("."):
+        case [host, boot, mount]:
+            return mount == own_mount if boot == own_boot else host == own_host
+        case _:  # An older node has made it.
+            return is_local(folder)
 
 
 def _open_locked(path: str) -> int:
@@ -266,7 +292,7 @@ def _retain_orphans(place: str) -> None:
 
 def _retain_if_orphaned(folder: Path) -> None:
     found = folder.lstat()
-    if found.st_uid != os.getuid() or time.time() - found.st_mtime < _MIN_AGE_S:
+    if found.st_uid != os.getuid() or time.time() - found.st_mtime < _MIN_AGE_S or not _would_show_lock(folder):
         return
     lock = os.open(folder, _FOLDER_FLAGS)
     try:

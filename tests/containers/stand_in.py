@@ -74,7 +74,8 @@ def run_container(arguments: list[str]) -> None:
         parser.add_argument(option)
     for option in ("--memory", "--memory-swap"):
         parser.add_argument(option, type=int)
-    for option in ("--mount", "--env"):
+    parser.add_argument("--shm-size", type=int)
+    for option in ("--mount", "--env", "--group-add"):
         parser.add_argument(option, action="append", default=[])
     parser.add_argument("--userns", choices=["keep-id" if ME == "podman" else "host"])
     parser.add_argument("--security-opt", choices=["label=disable"], required=True)
@@ -93,11 +94,11 @@ def run_container(arguments: list[str]) -> None:
 
 def run_apptainer(arguments: list[str]) -> None:
     parser = Parser(allow_abbrev=False)
-    for option in ("--pwd", "--network", "--cpus"):
+    for option in ("--pwd", "--workdir", "--network", "--cpus"):
         parser.add_argument(option)
     for option in ("--memory", "--memory-swap"):
         parser.add_argument(option, type=int)
-    for option in ("--containall", "--cleanenv", "--no-home", "--net"):
+    for option in ("--containall", "--cleanenv", "--no-home", "--no-eval", "--net"):
         parser.add_argument(option, action="store_true")
     parser.add_argument("--bind", action="append", default=[])
     parser.add_argument("image")

@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.containers import running
 from meshflow.containers.order import ContainerSpec
-from meshflow.containers.runtimes import Runtime
+from meshflow.containers.runtimes import Runtime, run_command
 from meshflow.errors import WorkflowError
 
 
@@ -45,3 +45,23 @@ def test_docker_rejects_limits_it_cannot_enforce(bare_path: Path) -> None:
     running.adapt_spec(Runtime.DOCKER, order(1000, None, 1.5))
     docker_lacks(bare_path, "memory processors", code=1)  # No daemon answers, which is what the task is to say.
     running.adapt_spec(Runtime.DOCKER, order(0, 1, 1.5))
+
+
+def test_apptainer_without_root_leaves_the_limits_to_the_node() -> None:
+    assert running.adapt_spec(Runtime.APPTAINER, order(1000, 1, 1.5)) == order(1000, None)
+
+
+@pytest.mark.parametrize(
+    ("runtime", "user_id", "options"),
+    [
+        (Runtime.PODMAN, 1000, ["--group-add=keep-groups"]),
+        (Runtime.PODMAN, 0, ["--group-add=44", "--group-add=2000"]),
+        (Runtime.DOCKER, 1000, ["--group-add=44", "--group-add=2000"]),
+    ],
+)
+def test_container_has_the_groups_of_its_user_and_shared_memory(
+    monkeypatch: pytest.MonkeyPatch, runtime: Runtime, user_id: int, options: list[str]
+) -> None:
+    monkeypatch.setattr("os.getgroups", lambda: [2000, user_id, 44])
+    arguments = run_command(runtime, running.with_grant(order(user_id, 2**30)), "c1").arguments
+    assert [each for each in arguments if each.startswith(("--group", "--shm"))] == [*options, f"--shm-size={2**30}"]

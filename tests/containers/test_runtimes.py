@@ -64,7 +64,7 @@ def test_apptainer_command_line() -> None:
     call = run_command(Runtime.APPTAINER, LIMITED, "c1")
     assert call.arguments == (
         *("apptainer", "--silent", "exec", "--containall", "--cleanenv", "--no-home", "--pwd=/workspace"),
-        *("--bind=/scratch/a b:/workspace:rw", "--bind=/data:/in:ro"),
+        *("--no-eval", "--bind=/scratch/a b:/workspace:rw", "--bind=/data:/in:ro"),
         *("--memory=1024", "--memory-swap=1024", "--cpus=1.5", "--net", "--network=none"),
         *("docker://python:3.12", "/bin/sh", "-c", "make $IT"),
     )

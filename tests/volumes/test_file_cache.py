@@ -35,7 +35,7 @@ def reader(volume: Volume, *inputs: str) -> ShellTask:
 def test_files_cached_on_host_are_not_downloaded_again(
     make_volume: MakeVolume, run: Run, reads: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshflow.volumes.downloads._COARSE_S", -1.0)
+    monkeypatch.setattr("meshflow.system.file_times.COARSE_TICK_S", -1.0)
     volume = make_volume("disk")
     save_file("raw", "raw.txt", volume)
     make = ShellTask("make", "cat raw.txt raw.txt > a", inputs=["raw.txt"], outputs=["a"], volume=volume)

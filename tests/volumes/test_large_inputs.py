@@ -182,7 +182,8 @@ def test_edit_that_keeps_size_and_time_is_noticed_at_once(top: Path, size: int) 
 
 def test_file_of_the_current_tick_has_no_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("time.time", lambda: 101.5)
-    waits_s = [checksums.unsettled_s({"ctime_ns": ns}) for ns in (101_499_000_000, 101_400_000_000, 100 * 10**9)]
+    times_ns = (101_499_000_000, 101_400_000_000, 100 * 10**9)
+    waits_s = [checksums.unsettled_s({"name": "/dev/shm", "ctime_ns": ns}) for ns in times_ns]
     assert [each > 0 for each in waits_s] == [True, False, True]
 
 
@@ -221,13 +222,11 @@ def test_step_waits_for_a_file_that_is_shown_late(
         assert (folder / "out/a.txt").read_text() == "new"
 
 
-@pytest.mark.parametrize(("kind", "limit"), [("nfs4", "_WAIT_S"), ("xfs", "_LOCAL_WAIT_S")])
+@pytest.mark.parametrize(("is_local", "limit"), [(False, "_WAIT_S"), (True, "_LOCAL_WAIT_S")])
 def test_waiting_for_a_late_file_ends_and_is_long_only_on_a_network_disk(
-    top: Path, monkeypatch: pytest.MonkeyPatch, kind: str, limit: str
+    top: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool, limit: str
 ) -> None:
-    mounts = top.parent / "mounts"
-    mounts.write_text(f"a / ext4 rw 0 0\nb {top} autofs rw 0 0\nc {top} {kind} rw 0 0\nd {top}/a nfs rw 0 0\n")
-    monkeypatch.setattr(late_files, "_MOUNTS", str(mounts))
+    monkeypatch.setattr("meshflow.system.file_systems.is_local", lambda _: is_local)
     for name in ("_WAIT_S", "_LOCAL_WAIT_S"):
         monkeypatch.setattr(late_files, name, 0.1 if name == limit else 3600)
     made = save_file("new", "a.txt", volume_at(top))

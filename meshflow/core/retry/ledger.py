@@ -83,7 +83,7 @@ class Ledger:
         for each, one in self._of(self.attempts, _CHANGES):
             changers.setdefault(_top(one.name), {})[each.dag_run, each.task] = None
         left = _FinalFiles(self._of(kept, _WRITES), self._of(self.attempts, (Kind.APPENDED,)), differences)
-        files = {(*_place(one), one.state): each for each, one in self._of(dropped, _WRITES) if one.state != FOLDER}
+        files = {_version(one): each for each, one in self._of(dropped, _WRITES) if one.state != FOLDER}
         written, replaced = _Writers(self._of(dropped, _CHANGES)), _Writers(self._of(dropped, (Kind.SET,)))
 
         def reason(attempt: RecordedAttempt, one: Dependency) -> str:
@@ -99,7 +99,7 @@ class Ledger:
             if one.kind in (Kind.GET, Kind.PUSH):
                 writer = (written if one.kind is Kind.GET else replaced).first(one.name)
             elif one.kind in (Kind.READ, Kind.INPUT):
-                writer = files.get((*_place(one), one.state))
+                writer = files.get(_version(one))
             if writer is None or writer.started_at > attempt.ended_at:
                 return ""
             if writer.dag_run == attempt.dag_run and attempt.name and one.kind is not Kind.PUSH:
@@ -146,6 +146,10 @@ class Ledger:
             if not is_replaced and not _apply(tree, one, values.of(one)):
                 missing[attempt] = STORE_GONE
         return tree, missing
+
+
+def _version(one: Dependency) -> tuple[str, ...]:
+    return *_place(one), dependencies.brief_state(one.state)
 
 
 def _place(dependency: Dependency) -> tuple[str, str]:

@@ -179,7 +179,7 @@ def _package_locations() -> list[object]:
     for entry in sys.path if PathFinder in locations else ():
         with suppress(OSError):
             if _may_have_packages(path := entry or "."):
-                locations.append((entry, os.stat(path).st_ctime_ns))
+                locations.append((entry, stamp(path)))
     return locations
 
 

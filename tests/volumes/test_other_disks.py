@@ -1,0 +1,200 @@
+"""Disks as clusters have them: with whole seconds, shared by hosts and users, and without links or locks."""
+
+import errno
+import fcntl
+import os
+import shutil
+import stat
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from meshflow.dependencies import commands, states
+from meshflow.dependencies.recording import Recording
+from meshflow.errors import StoreError, StoreUnavailable
+from meshflow.network.key_files import create_key_file
+from meshflow.network.mesh_key import make_key
+from meshflow.sources import source_files
+from meshflow.store import host_file
+from meshflow.store.sqlite import SqliteStore
+from meshflow.system import file_stamps, file_systems, file_times
+from meshflow.tasks import ShellTask
+from meshflow.testing.lab.spaces import LabFailed, Spaces
+from meshflow.volumes import Volume, file_cache, load_file, save_file, working_folder
+from meshflow.volumes.keys import ALL
+from meshflow.volumes.storage import Storage
+from tests.skips import need_lab, needs, needs_root
+from tests.volumes.conftest import Run
+
+NOBODY = 65534
+
+
+def volume_at(folder: Path) -> Volume:
+    return Volume("lab", str(folder))
+
+
+@pytest.fixture
+def coarse(tmp_path: Path) -> Iterator[Path]:
+    """A real disk that keeps whole seconds. Only this thread sees it."""
+    need_lab()
+    if shutil.which("mkfs.ext4") is None:
+        pytest.skip(needs("mkfs.ext4"))
+    (top := tmp_path / "coarse").mkdir()
+    try:
+        spaces = Spaces([f"cd {tmp_path}; mkfs.ext4 -q -I 128 image 32M; mount -o loop image coarse"])
+    except LabFailed as problem:
+        pytest.skip(f"no image can be mounted here: {problem}")
+    with closing(spaces), spaces.entered():
+        yield top
+
+
+def test_each_content_of_a_second_is_read(coarse: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path, seen = coarse / "a.py", []
+    for number in range(5):
+        path.write_text(str(number))
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "time", lambda: path.stat().st_ctime + 0.9)
+            (entry,) = source_files.stat_file(str(path))
+            seen.append((states.file_state(str(path)), commands.read_text(str(path)), source_files.file_info(entry)))
+    assert [len({repr(each) for each in column}) for column in zip(*seen, strict=True)] == [5, 5, 5]
+
+
+def test_recorded_state_of_a_large_file_shows_a_change_in_the_same_second(coarse: Path) -> None:
+    path = coarse / "large"
+    for number in range(3):
+        path.write_bytes(bytes([number]) * (states.SMALL_BYTES + 1))
+        (recording := Recording()).add_read(str(path))
+        state = recording.events[0].state
+        assert states.file_state_like(str(path), state) == state
+        path.write_bytes(b"x" * (states.SMALL_BYTES + 1))
+        assert states.file_state_like(str(path), state) != state
+
+
+@pytest.mark.slow
+def test_recorded_state_of_a_tree_shows_a_change_in_the_same_second(coarse: Path) -> None:
+    (coarse / "a").write_text("1")
+    state = states.tree_state(str(coarse), is_lasting=True)
+    (coarse / "a").write_text("2")
+    assert states.tree_state(str(coarse)) != state
+
+
+def test_stamp_shows_a_change_in_the_same_second(coarse: Path) -> None:
+    (path := coarse / "a.py").write_text("1")
+    stamp = file_stamps.stamp(str(path))
+    path.write_text("2")
+    assert not file_stamps.are_current([stamp])
+
+
+def test_copy_on_this_host_is_not_taken_for_a_file_of_the_same_second(coarse: Path) -> None:
+    storage = Storage(volume_at(coarse))
+    storage.is_remote = True
+    for text in "123":
+        (coarse / "a").write_text(text)
+        with working_folder.working_folder() as folder:
+            _, sha256 = storage.fetch("a", folder / "a")
+            assert (folder / "a").read_text() == text
+            file_cache.add([(folder / "a", sha256)])
+
+
+def test_input_that_a_step_changes_in_the_same_second_is_an_output(
+    coarse: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(coarse))
+    (top := coarse / "volume").mkdir()
+    made = run(ShellTask("make", "printf old > a", outputs=["a"], volume=volume_at(top)))
+    run(ShellTask("change", "printf new > a", inputs=["a"], outputs=[ALL], volume=volume_at(top)), made)
+    assert (top / "a").read_text() == "new"
+
+
+@pytest.mark.parametrize(
+    ("path", "changed_at", "is_settled"),
+    [
+        ("/dev/shm", 1001.25, True),
+        ("/dev/shm", 1001.45, False),
+        ("/dev/shm", 1000.0, False),
+        ("/dev/shm", 999.0, True),
+        ("/dev/shm", 5000.5, False),
+        ("/proc", 1001.25, False),
+        ("/proc", 999.25, True),
+    ],
+)
+def test_a_tick_is_short_only_on_a_known_disk_with_fractions(
+    monkeypatch: pytest.MonkeyPatch, path: str, changed_at: float, is_settled: bool
+) -> None:
+    monkeypatch.setattr(time, "time", lambda: 1001.5)
+    assert (file_times.unsettled_s(path, round(changed_at * 1e9)) == 0) == is_settled
+
+
+def test_unknown_file_system_counts_as_shared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert file_systems.network_file_system("/proc/not/there") == "proc"
+    monkeypatch.setattr(file_systems, "_LOCAL", {})
+    for host in ("a", "b"):
+        monkeypatch.setattr(host_file, "_hostname", lambda host=host: host)
+        SqliteStore(host_file.own_file(tmp_path / "store.sqlite")).close()
+    assert sorted(each.name for each in tmp_path.glob("*.sqlite")) == ["store-b.sqlite", "store.sqlite"]
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_collected"),
+    [
+        ("{host}.{boot}.{mount}", True),
+        ("renamed.{boot}.{mount}", True),
+        ("{host}.earlier.0", True),
+        ("{host}.{boot}.0", False),
+        ("other.other.{mount}", False),
+    ],
+)
+def test_only_folders_whose_lock_would_be_seen_count_as_abandoned(
+    scratch: Path, origin: str, is_collected: bool
+) -> None:
+    with working_folder.working_folder() as own:
+        host, boot, mount = own.name.split("-")[2].split(".")
+    (left := scratch / f"meshflow-step-{origin.format(host=host, boot=boot, mount=mount)}-1").mkdir()
+    os.utime(left, (0, 0))
+    with working_folder.working_folder():
+        assert left.exists() != is_collected
+
+
+def refuse(number: int):
+    def refused(*_: object) -> None:
+        raise OSError(number, os.strerror(number))
+
+    return refused
+
+
+def test_files_are_replaced_and_keys_are_made_without_hard_links(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "link", refuse(errno.EPERM))
+    refs = [save_file(text, "a.txt", volume_at(tmp_path)) for text in ("old", "new")]
+    assert [load_file(ref) for ref in refs] == ["old", "new"]
+    first = create_key_file(tmp_path / "key", (make_key(),))
+    assert create_key_file(tmp_path / "key", (make_key(),)) == first
+
+
+@needs_root
+def test_second_user_of_a_folder_replaces_an_output() -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        os.chown(top := Path(name), 0, NOBODY)
+        top.chmod(0o2775)
+        old = save_file("old", "a.txt", volume_at(top))
+        os.setegid(NOBODY)
+        os.seteuid(NOBODY)
+        try:
+            Storage(volume_at(top)).publish(Storage(volume_at(top)).upload("/etc/passwd", "a.txt", "text"))
+        finally:
+            os.seteuid(0)
+            os.setegid(0)
+        assert ((top / "a.txt").stat().st_uid, load_file(old)) == (NOBODY, "old")
+        assert stat.S_IMODE((top / ".meshflow/new").stat().st_mode) == 0o2775
+
+
+def test_store_without_locks_is_refused_when_it_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fcntl, "flock", refuse(524))
+    with pytest.raises(StoreError, match=r"without locks.*--store") as said:
+        SqliteStore(tmp_path / "store.sqlite")
+    assert not isinstance(said.value, StoreUnavailable)
