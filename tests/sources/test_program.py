@@ -145,6 +145,7 @@ def test_files_are_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend("")
     monkeypatch.setattr(program, "_SETTLED_S", -1.0)
+    monkeypatch.setattr("meshflow.system.file_times.COARSE_TICK_S", -1.0)
     (tmp_path / NAME).mkdir()
     (tmp_path / NAME / "__init__.py").write_text("")
     pickler.dumps(main.call)
