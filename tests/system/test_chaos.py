@@ -12,8 +12,8 @@ import pytest
 from meshflow.testing.chaos import sandbox
 from meshflow.testing.chaos.delay import HELD_S
 from meshflow.testing.chaos.faults import apply
-from meshflow.testing.chaos.hosts import Host, Hosts
-from meshflow.testing.chaos.schedule import CELLS, REPLICA_CELLS, Fault
+from meshflow.testing.chaos.hosts import Host, Hosts, state_of
+from meshflow.testing.chaos.schedule import CELLS, HALF_BROKEN, REPLICA_CELLS, Fault
 from tests.patience import PATIENCE_S
 from tests.skips import LONG, STRESS, needs, needs_program
 from tests.system.conftest import MakeMesh
@@ -101,6 +101,40 @@ def test_runs_go_on_when_the_host_of_the_primary_goes_silent_and_returns_empty(s
 def test_any_host_with_a_replica_may_be_lost_in_any_way(shell: RealMesh, fault: Fault) -> None:
     rows = lose_hosts(shell, f"--fault={fault.value}", "--rounds=4", timeout=6 * PATIENCE_S)
     assert sorted(row["victim"] for row in rows) == ["primary", "secondary"]
+
+
+@LONG
+@pytest.mark.parametrize("store", ["embedded", pytest.param("replicated", marks=needs_program("mongod"))])
+@pytest.mark.parametrize("fault", HALF_BROKEN)
+def test_a_host_that_half_works_harms_nobody_else(shell: RealMesh, fault: Fault, store: str) -> None:
+    need_sandbox()
+    done = shell.cli("chaos", "--half-broken", "--fault", fault.value, "--store", store, timeout=6 * PATIENCE_S)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+_FREEZER = """
+import sys, pathlib
+from meshflow.testing.lab.hosts import Lab
+with Lab(pathlib.Path(sys.argv[1])) as lab:
+    host = lab.add_host("only", disk_bytes=2**26, has_real_disk=True)
+    with host.frozen_disk():
+        print(host.start("touch", "file").pid, flush=True)
+        input()
+"""
+
+
+@needs_program("mkfs.ext4")
+def test_a_frozen_disk_is_thawed_when_the_experiment_is_killed(tmp_path: Path) -> None:
+    need_sandbox()
+    if not Path("/dev/loop-control").exists():
+        pytest.skip("this machine has no loop devices")
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", _FREEZER, tmp_path], stdin=pipe, stdout=pipe) as experiment:
+        assert experiment.stdout is not None
+        writer = int(experiment.stdout.readline())
+        eventually(lambda: _text(Path(f"/proc/{writer}/comm")) == "touch\n" and state_of(writer) == "D", "it hangs")
+        experiment.kill()
+    eventually(lambda: not is_running(writer), "the writer has ended")
 
 
 @STRESS

@@ -16,7 +16,15 @@ from meshflow.cli.base import command, hint, output_option
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing
 from meshflow.client.exit_codes import ExitCode
-from meshflow.testing.chaos.schedule import CELLS, REPLICA_CELLS, Fault, Victim, cells
+from meshflow.testing.chaos.schedule import (
+    CELLS,
+    HALF_BROKEN_CELLS,
+    HALF_BROKEN_REPLICA_CELLS,
+    REPLICA_CELLS,
+    Fault,
+    Victim,
+    cells,
+)
 from meshflow.testing.chaos.schedule import rounds as drawn
 
 if TYPE_CHECKING:
@@ -24,6 +32,7 @@ if TYPE_CHECKING:
 
 _FAULTS = [fault.value for fault in Fault]
 _VICTIMS = [victim.value for victim in Victim]
+_ONLY_HALF_BROKEN = [fault.value for fault in HALF_BROKEN_CELLS if fault not in CELLS]
 
 
 @command("chaos")
@@ -41,6 +50,12 @@ _VICTIMS = [victim.value for victim in Victim]
     show_default=True,
     help="With `replicated`, three hosts keep the store, and whole hosts are lost. Needs root and mongod.",
 )
+@click.option(
+    "--half-broken",
+    "is_half_broken",
+    is_flag=True,
+    help="One of three hosts only half works, and the others must not suffer. Needs root.",
+)
 @click.option("--keep", metavar="FOLDER", help="Save the history and the logs of all nodes in this folder.")
 @click.option("--here", is_flag=True, help="Use no namespaces, even as root.")
 @output_option
@@ -53,6 +68,7 @@ def chaos(
     faults: tuple[str, ...],
     victims: tuple[str, ...],
     store: str,
+    is_half_broken: bool,
     keep: str | None,
     here: bool,
     output: str,
@@ -71,7 +87,13 @@ def chaos(
     skipped = impossible(in_sandbox=not reason)
     if is_replicated := store == "replicated":
         _check_can_replicate(reason)
-    among = REPLICA_CELLS if is_replicated else CELLS
+    is_half_broken |= Victim.MEMBER.value in victims or any(each in faults for each in _ONLY_HALF_BROKEN)
+    if is_half_broken and reason:
+        raise click.UsageError(f"--half-broken needs namespaces, so that each node has a host of its own: {reason}")
+    if is_half_broken:
+        among = HALF_BROKEN_REPLICA_CELLS if is_replicated else HALF_BROKEN_CELLS
+    else:
+        among = REPLICA_CELLS if is_replicated else CELLS
     chosen = cells([Fault(each) for each in faults], [Victim(each) for each in victims], list(skipped), among)
     if reason:
         hint(f"note: no namespaces ({reason}); left out:")
@@ -86,7 +108,15 @@ def chaos(
 
     def work() -> int:
         return _run_experiment(
-            folder, seed, chosen, rounds, minutes, output, is_sandbox=not reason, is_replicated=is_replicated
+            folder,
+            seed,
+            chosen,
+            rounds,
+            minutes,
+            output,
+            is_sandbox=not reason,
+            is_replicated=is_replicated,
+            is_half_broken=is_half_broken,
         )
 
     code = sandbox.run_here(work) if reason else sandbox.run_inside(work)
@@ -117,33 +147,37 @@ def _run_experiment(
     *,
     is_sandbox: bool,
     is_replicated: bool,
+    is_half_broken: bool,
 ) -> int:
+    from meshflow.testing.chaos import report
     from meshflow.testing.chaos.checker import check
-    from meshflow.testing.chaos.experiment import run_experiment
+    from meshflow.testing.chaos.experiment import Experiment, run_experiment
+    from meshflow.testing.chaos.half_broken import HalfBrokenExperiment
     from meshflow.testing.chaos.history import BrokenOff
-    from meshflow.testing.chaos.report import HEADS, REPLICA_HEADS, cells_of, replica_cells_of, rows
 
-    kind = None
+    kind: type[Experiment] = HalfBrokenExperiment if is_half_broken else Experiment
     if is_replicated:
-        from meshflow.testing.chaos.replicated import ReplicatedExperiment  # It imports pymongo.
+        from meshflow.testing.chaos.replicated import HalfBrokenReplicas, ReplicatedExperiment  # It imports pymongo.
 
-        kind = ReplicatedExperiment
+        kind = HalfBrokenReplicas if is_half_broken else ReplicatedExperiment
 
     until = math.inf if minutes is None else time.monotonic() + 60 * minutes
     count = rounds if rounds is not None else len(chosen) if minutes is None else None
     selected = takewhile(lambda _: time.monotonic() <= until, islice(drawn(seed, chosen), count))
     history = run_experiment(folder, selected, in_sandbox=is_sandbox, report=hint, kind=kind)
     problems = check(history)
-    found = rows(history, problems)
+    found = report.rows(history, problems)
     broken_off = "".join(event.reason for event in history if isinstance(event, BrokenOff))
     if output == "json":
         items = [document("cell", None, **asdict(row)) for row in found]
         listed = [asdict(problem) | {"finding": problem.finding.value} for problem in problems]
         print_json(listing("chaos", items, seed=seed, is_sandbox=is_sandbox, problems=listed, broken_off=broken_off))
+    elif is_half_broken:
+        table(report.HALF_BROKEN_HEADS, [report.half_broken_cells_of(row) for row in found])
     elif is_replicated:
-        table(REPLICA_HEADS, [replica_cells_of(row) for row in found])
+        table(report.REPLICA_HEADS, [report.replica_cells_of(row) for row in found])
     else:
-        table(HEADS, [cells_of(row) for row in found])
+        table(report.HEADS, [report.cells_of(row) for row in found])
     for problem in problems:
         hint(_format_problem(problem))
     if broken_off:

@@ -11,6 +11,8 @@ For every accepted run, and every other run in the store:
 5. An `at_most_once` task began at most once.
 6. Each write of a task that the store has answered is in the store, and none is there twice.
 7. With a replicated store, it never stood still for longer than `MAX_PAUSE_S`, and the set became whole again.
+8. While a host half worked, neither it nor its submission stood still for longer than `MAX_HALF_BROKEN_PAUSE_S`, and a
+   task that began on another host began again only after it had failed there.
 
 A fault without evidence that it was applied proves nothing, so it is also a finding. If an experiment was interrupted,
 missing observations are no findings.
@@ -18,7 +20,7 @@ missing observations are no findings.
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
@@ -35,6 +37,7 @@ from meshflow.testing.chaos.history import (
     LoggedStart,
     Observed,
     Proved,
+    Refused,
     Repaired,
     Started,
     Stored,
@@ -52,6 +55,9 @@ ONCE_LOST = "it may run at most once"
 MAX_PAUSE_S = 10.0
 """The longest time for which the loss of a host may hold a run if the store is replicated."""
 
+MAX_HALF_BROKEN_PAUSE_S = 15.0
+"""The same for a host that half works."""
+
 _GRACE_S = 10.0
 """The time after the end of a fault in which it may still cost an attempt, because nodes first declare each other dead,
 and then alive again."""
@@ -68,8 +74,10 @@ class Finding(Enum):
     """A step came before a step that it must follow."""
     STALLED = "stalled"
     """A run stood still for too long."""
+    RESTARTED = "restarted"
+    """A task on a healthy host began again."""
     UNREPAIRED = "unrepaired"
-    """The set of replicas did not become whole again."""
+    """The mesh or its set of replicas did not become whole again."""
     UNPROVED = "unproved"
     """There is no proof that a fault was applied."""
 
@@ -118,6 +126,7 @@ class _Run:
 def check(history: Sequence[Event]) -> list[Problem]:
     """All broken promises in this history, in the order of its runs."""
     windows = fault_windows(history)
+    broken = {event.round: event.nodes for event in history if isinstance(event, Applied) and event.is_partial}
     problems = [
         Problem(finding, run.submitted.round, run.id, text)
         for run in _runs(history)
@@ -128,9 +137,10 @@ def check(history: Sequence[Event]) -> list[Problem]:
             *_check_order(run),
             *_check_once(run),
             *_check_writes(run),
+            *_check_restarts(run, broken),
         )
     ]
-    return [*problems, *_check_recovery(history), *_check_faults(history)]
+    return [*problems, *_check_recovery(history, broken), *_check_submissions(history, broken), *_check_faults(history)]
 
 
 def _runs(history: Iterable[Event]) -> list[_Run]:
@@ -292,14 +302,39 @@ def _check_writes(run: _Run) -> Iterable[Verdict]:
                 yield Finding.DOUBLED, f"{value} was written once, and is in the store {count} times"
 
 
-def _check_recovery(history: Sequence[Event]) -> Iterable[Problem]:
+def _check_restarts(run: _Run, broken: Mapping[int, Sequence[str]]) -> Iterable[Verdict]:
+    """`broken` has the hosts that half worked, by their rounds."""
+    if run.submitted.round not in broken or not run.is_read:
+        return
+    ends = [entry for log in run.logs.values() for entry in log if isinstance(entry, LoggedEnd)]
+    failures = Counter((end.task, end.node) for end in ends if end.state == FAILED)
+    for task, notes in run.started.items():
+        nodes = [note.node for note in sorted(notes, key=lambda note: note.at)]
+        for node, count in Counter(nodes[:-1]).items():
+            if node not in broken[run.submitted.round] and count > failures[task, node]:
+                yield Finding.RESTARTED, f"{task} began again although {node} was healthy: on {', '.join(nodes)}"
+
+
+def _check_submissions(history: Sequence[Event], broken: Container[int]) -> Iterable[Problem]:
+    submitted = {event.mark: event for event in history if isinstance(event, Submitted)}
+    free_at = -math.inf  # The client submits one run after the other.
+    for answer in (event for event in history if isinstance(event, Accepted | Refused)):
+        submission = submitted[answer.mark]
+        waited_s, free_at = answer.at - max(submission.at, free_at), answer.at
+        if submission.round in broken and waited_s > MAX_HALF_BROKEN_PAUSE_S:
+            text = f"a submission took {waited_s:.1f} s; the limit is {MAX_HALF_BROKEN_PAUSE_S:g} s"
+            yield Problem(Finding.STALLED, submission.round, getattr(answer, "run", ""), text)
+
+
+def _check_recovery(history: Sequence[Event], broken: Container[int]) -> Iterable[Problem]:
     for pause in pauses(history):
-        if pause.duration_s > MAX_PAUSE_S:
-            text = f"it stood still for {pause.duration_s:.1f} s; the limit is {MAX_PAUSE_S:g} s"
+        limit_s = MAX_HALF_BROKEN_PAUSE_S if pause.round in broken else MAX_PAUSE_S
+        if pause.duration_s > limit_s:
+            text = f"it stood still for {pause.duration_s:.1f} s; the limit is {limit_s:g} s"
             yield Problem(Finding.STALLED, pause.round, pause.run, text)
     for event in history:
         if isinstance(event, Repaired) and not event.is_whole:
-            yield Problem(Finding.UNREPAIRED, event.round, "", "not every host has a current replica again")
+            yield Problem(Finding.UNREPAIRED, event.round, "", "not every host takes part again")
 
 
 def _check_faults(history: Iterable[Event]) -> Iterable[Problem]:

@@ -107,6 +107,7 @@ class Experiment:
     """Names, queues and slots of the hosts. No run or task uses the queues of the first two."""
 
     _DISK_BYTES = DISK_BYTES
+    _HAS_REAL_DISKS = False
 
     def __init__(self, folder: Path, history: list[Event], *, in_sandbox: bool) -> None:
         """All events are added to `history`.
@@ -115,7 +116,9 @@ class Experiment:
             ChaosFailed: such hosts are impossible here.
         """
         self._folder = folder
-        self._hosts = Hosts(folder, self._PLAN, in_sandbox=in_sandbox, disk_bytes=self._DISK_BYTES)
+        self._hosts = Hosts(
+            folder, self._PLAN, in_sandbox=in_sandbox, disk_bytes=self._DISK_BYTES, has_real_disks=self._HAS_REAL_DISKS
+        )
         self._history = history
         self._mark = 0
         self._unread_rounds: deque[tuple[RunId, ...]] = deque()
@@ -217,8 +220,8 @@ class Experiment:
                 return [hosts[_most_frequent(self._owners(), _OWNERS, round_.choice)]]
             case Victim.WORKER:
                 return [hosts[_most_frequent(self._busy(), _WORKERS, round_.choice)]]
-            case Victim.PRIMARY | Victim.SECONDARY:
-                raise AssertionError("the embedded store has no replicas")
+            case Victim.PRIMARY | Victim.SECONDARY | Victim.MEMBER:
+                raise AssertionError("this is a victim among three equal hosts")
 
     def _owners(self) -> list[str]:
         """For each open run, the name of the node that manages it."""
@@ -248,13 +251,18 @@ class Experiment:
         """Wait until the result of every submission is known and no run is open. Returns the time for this, in
         seconds."""
         began = time.monotonic()
-        while time.monotonic() < began + RECOVERY_S:
-            with suppress(StoreUnavailable):
-                if not self._open_runs() and self._submitter.is_idle():
-                    return time.monotonic() - began
-            time.sleep(POLL_S)
-        self._abandoned.update(dict.fromkeys(with_retries(self._open_runs)))
+        if not self._has_ended_within(RECOVERY_S):
+            self._abandoned.update(dict.fromkeys(with_retries(self._open_runs)))
         return time.monotonic() - began
+
+    def _has_ended_within(self, limit_s: float) -> bool:
+        until = time.monotonic() + limit_s
+        while time.monotonic() < until:
+            with suppress(StoreUnavailable):
+                if self._submitter.is_idle() and not self._open_runs():
+                    return True
+            time.sleep(POLL_S)
+        return False
 
     def _open_runs(self) -> list[RunId]:
         return [record.run for record in self._open() if record.run not in self._abandoned]

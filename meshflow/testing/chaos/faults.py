@@ -8,6 +8,7 @@ import errno
 import json
 import math
 import os
+import shutil
 import signal
 import socket
 import sqlite3
@@ -15,14 +16,17 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.errors import StoreError
 from meshflow.testing.chaos.delay import HELD_S, Delay
 from meshflow.testing.chaos.hosts import Host, state_of
+from meshflow.testing.chaos.plans import DATA_FILE
 from meshflow.testing.chaos.schedule import NETWORK, Fault
-from meshflow.testing.lab.hosts import BRIDGE, INTERFACE, SWITCH, Direction
+from meshflow.testing.chaos.steps import FOLDER_VARIABLE, read_notes
+from meshflow.testing.lab.hosts import BRIDGE, GIGABIT, INTERFACE, SWITCH, Direction
 from meshflow.testing.lab.spaces import run
 
 _LOSS_PERCENT = 5
@@ -30,9 +34,15 @@ _LOSS_PERCENT = 5
 _STOPPED_S, _RUNNING_S = 0.08, 0.02
 """The times for which a slow node stops and runs in turn, so that it has a fifth of its time."""
 
+_STARVED_S = (0.2, 0.5, 1.5)
+"""The times for which a starved node may stop instead."""
+
 _PIPE = "rate 2mbit burst 3kb latency 2000ms"
 """The limits of a slow link: a message of a few KiB takes tens of milliseconds, and ten megabytes take as long as the
 fault."""
+
+_CRAWL = "rate 256kbit burst 3kb latency 2000ms"
+"""Ten megabytes take five minutes."""
 
 _BOTH_WAYS: tuple[Direction, ...] = ("input", "output")
 
@@ -44,6 +54,9 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.sendto(bytes(1000), (sys.argv[1], 9))
         except OSError:
             pass  # a packet that is dropped on its way out is an error, and so is one that nobody waits for
+with socket.socket() as call:
+    call.settimeout(0.1)
+    call.connect_ex((sys.argv[1], 9))
 """
 
 _CLOSED_PORT = 9
@@ -52,6 +65,8 @@ _CLOSED_PORT = 9
 _ANSWER_S = 10.0
 
 _CHUNK_BYTES = 1024 * 1024
+_WRITTEN_BYTES = 64 * _CHUNK_BYTES
+"""The last of the free space is written; the rest is only reserved, which is quicker."""
 
 _COMPACT_S = 10.0
 """The time limit for the lock of the store."""
@@ -113,6 +128,25 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
             prove, heal = _fill(hosts[0])
         case Fault.WIPE | Fault.MOVE:
             prove, heal = _vanish(hosts[0], hosts[0].wipe if fault is Fault.WIPE else hosts[0].move)
+        case Fault.DEAF:
+            prove, heal = _drop(hosts[0], ["input"], only_new=True)
+        case Fault.DEAF_NEWCOMER:
+            prove, heal = _drop(hosts[0], ["input"], only_new=True)
+            hosts[0].start()
+        case Fault.MUTE:
+            prove, heal = _drop(hosts[0], ["output"])
+        case Fault.NO_DIALLING:
+            prove, heal = _drop(hosts[0], ["output"], only_new=True)
+        case Fault.CUT_LINK:
+            prove, heal = _drop(hosts[0], _BOTH_WAYS, peer=hosts[1])
+        case Fault.CRAWLING_LINK:
+            prove, heal = _throttle(hosts[0], _CRAWL, _CRAWL)
+        case Fault.STARVED:
+            prove, heal = _slow(hosts[0], _STARVED_S[choice % len(_STARVED_S)])
+        case Fault.HANGING_DISK:
+            prove, heal = _freeze(hosts[0])
+        case Fault.NO_DATA:
+            prove, heal = _hide_data(hosts[0])
     return ActiveFault(names, prove, heal)
 
 
@@ -178,14 +212,14 @@ def _pause(host: Host) -> _Pair:
     return prove, lambda: host.signal_all(signal.SIGCONT)
 
 
-def _slow(host: Host) -> _Pair:
+def _slow(host: Host, stopped_s: float = _STOPPED_S) -> _Pair:
     is_over = threading.Event()
     seen: list[str] = []
 
     def alternate() -> None:
         while not is_over.is_set():
             host.signal_all(signal.SIGSTOP)
-            is_over.wait(_STOPPED_S)
+            is_over.wait(stopped_s)
             seen.append(state_of(host.pid))
             host.signal_all(signal.SIGCONT)
             is_over.wait(_RUNNING_S)
@@ -208,11 +242,13 @@ def _slow(host: Host) -> _Pair:
 # --- the network ---
 
 
-def _drop(host: Host, directions: Sequence[Direction], percent: int = 100) -> _Pair:
-    host.host.drop(*directions, percent=percent)
+def _drop(
+    host: Host, directions: Sequence[Direction], percent: int = 100, *, only_new: bool = False, peer: Host | None = None
+) -> _Pair:
+    host.host.drop(*directions, percent=percent, only_new=only_new, peer=peer.ip if peer else "")
 
     def prove() -> Proof:
-        _send_probes(host)
+        _send_probes(host, peer)
         counts = host.host.dropped()
         # With few packets, it may happen that none is lost in one direction.
         is_applied = any(counts.values()) if percent < 100 else all(counts.get(each) for each in directions)
@@ -221,10 +257,10 @@ def _drop(host: Host, directions: Sequence[Direction], percent: int = 100) -> _P
     return prove, host.host.drop
 
 
-def _send_probes(host: Host) -> None:
-    """Send packets between the host and the experiment, in both directions, so that there are some to drop."""
-    host.host.run(sys.executable, "-c", _PROBE, SWITCH)
-    run(sys.executable, "-c", _PROBE, host.ip)
+def _send_probes(host: Host, peer: Host | None = None) -> None:
+    """Send packets between the host and another (None: the experiment), both ways, so that there are some to drop."""
+    host.host.run(sys.executable, "-c", _PROBE, peer.ip if peer else SWITCH)
+    run(*(peer.prefix if peer else ()), sys.executable, "-c", _PROBE, host.ip)
 
 
 def _link_down(host: Host) -> _Pair:
@@ -237,12 +273,12 @@ def _link_down(host: Host) -> _Pair:
     return prove, lambda: host.host.plug(is_in=True)
 
 
-def _throttle(host: Host) -> _Pair:
+def _throttle(host: Host, sending: str = _PIPE, receiving: str = GIGABIT) -> _Pair:
     def delayed_count() -> int:
         (queue,) = json.loads(host.host.run("tc", "-s", "-j", "qdisc", "show", "dev", INTERFACE))
         return int(queue["overlimits"])
 
-    host.host.limit(sending=_PIPE)
+    host.host.limit(sending, receiving)
     before = delayed_count()
 
     def prove() -> Proof:
@@ -302,9 +338,41 @@ def _outage(host: Host, probe: Callable[[], object]) -> _Pair:
     return prove, lambda: away.rename(host.store_path)
 
 
+def _freeze(host: Host) -> _Pair:
+    frozen, probe = ExitStack(), host.folder / "written"
+    frozen.enter_context(host.host.frozen_disk())
+    writer = threading.Thread(target=probe.touch, name="hanging", daemon=True)
+    writer.start()
+    began = time.monotonic()
+
+    def prove() -> Proof:
+        if not writer.is_alive():
+            return False, f"a file could be written to the disk of {host.name}"
+        return True, f"a write to the disk of {host.name} has not returned for {time.monotonic() - began:.1f} s"
+
+    def heal() -> None:
+        frozen.close()
+        writer.join()
+
+    return prove, heal
+
+
+def _hide_data(host: Host) -> _Pair:
+    folder, began = (host.host.home / DATA_FILE).parent, time.monotonic()
+    away = folder.rename(folder.with_suffix(".away"))
+
+    def prove() -> Proof:
+        notes = read_notes(Path(host.environment[FOLDER_VARIABLE]))
+        own = [each for each in notes if each["node"] == host.name and each["at"] > began and "/read" in each["task"]]
+        count = sum(1 if each["kind"] == "start" else -1 for each in own)
+        return not folder.exists(), f"{host.name} has no {folder.name}/; tasks that have failed there: {count}"
+
+    return prove, lambda: away.rename(folder)
+
+
 def _fill(host: Host) -> _Pair:
     filler = host.folder / "filler"
-    if host.store_path.exists():
+    if host.store_path.exists() and not host.host.has_real_disk:
         _compact(host.store_path)
     _write_until_full(filler)
 
@@ -339,6 +407,8 @@ def _write_until_full(path: Path) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     size_bytes = _CHUNK_BYTES
     try:
+        if (most_bytes := shutil.disk_usage(path).free - _WRITTEN_BYTES) > 0:
+            os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, most_bytes)
         while size_bytes:
             try:
                 os.write(descriptor, bytes(size_bytes))

@@ -141,7 +141,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The store shows the end of a run for the first time. It is watched only if it is replicated."""
+    """The store shows the end of a run for the first time. It is watched only on three hosts."""
 
     at: float
     run: str
@@ -173,6 +173,8 @@ class Applied:
     fault: str
     victim: str
     nodes: tuple[str, ...]
+    is_partial: bool = False
+    """Whether their hosts half work, and the others must not suffer from it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +188,16 @@ class Proved:
 
 
 @dataclass(frozen=True, slots=True)
+class Reported:
+    """During a fault, `meshflow status` has named its host, or not."""
+
+    at: float
+    round: int
+    is_named: bool
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Healed:
     """The fault has ended."""
 
@@ -195,7 +207,7 @@ class Healed:
 
 @dataclass(frozen=True, slots=True)
 class Repaired:
-    """After a fault, each host has a current replica again; or the wait for this was given up."""
+    """After a fault, each host takes part again, with its replica if it has one; or the wait for this was given up."""
 
     at: float
     round: int
@@ -231,6 +243,7 @@ Event = (
     | Observed
     | Applied
     | Proved
+    | Reported
     | Healed
     | Repaired
     | BrokenOff
@@ -253,6 +266,7 @@ _KINDS: dict[str, type[Event]] = {
     "observe": Observed,
     "fault": Applied,
     "proof": Proved,
+    "status": Reported,
     "heal": Healed,
     "repair": Repaired,
     "broken-off": BrokenOff,

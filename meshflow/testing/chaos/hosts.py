@@ -5,6 +5,7 @@ one, a host is a set of folders. Signals are sent only to processes that were st
 """
 
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -24,6 +25,8 @@ DISK_BYTES = 400 * 1024**2
 
 _MOVE_STEP, _MOVE_LIMIT = 10, 250
 """A host that moves gets the address with the next number that ends in the same digit."""
+
+_LEAVE_S = 30.0
 
 ChaosFailed = LabFailed
 """The experiment itself could not go on: a program failed, or a node did not start."""
@@ -54,6 +57,7 @@ class Host(Node):
         self.prefix, self.cable, self.environment = self.host.prefix, self.host.cable, self.host.environment
         self.environment.update(environment or {})
         self.joins, self.process = joins, node
+        self._saved_log = log
 
     @property
     def node(self) -> "subprocess.Popen[bytes] | None":
@@ -95,6 +99,25 @@ class Host(Node):
         """
         self.host.run(self.host.python, "-P", "-m", "meshflow", *arguments)
 
+    @property
+    def is_running(self) -> bool:
+        """Whether its node has not ended."""
+        return self.process is not None and self.process.poll() is None
+
+    def stop(self) -> None:
+        """Let its node leave the mesh, and wait for its end."""
+        assert self.process is not None
+        self.process.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            self.process.wait(_LEAVE_S)
+        self.kill()
+
+    def restart(self) -> None:
+        """Start its node anew. Raises as `await_ready`."""
+        self.kill()
+        self.start()
+        self.await_ready()
+
     def wipe(self) -> None:
         """Empty the disk. Nothing may run on the host."""
         self.save_server_log()
@@ -106,10 +129,12 @@ class Host(Node):
         self.host.move(f"{network}.{(int(number) + _MOVE_STEP) % _MOVE_LIMIT}")
 
     def save_server_log(self) -> None:
-        """Add the log of its `mongod`, if it has one, to a file beside the log of its node."""
+        """Save the logs that are on its disk in the folder of the experiment: those of its node and its `mongod`."""
+        if self.log != self._saved_log and self.log.exists():
+            shutil.copy(self.log, self._saved_log)
         with suppress(FileNotFoundError):
             text = (self.state / "replica" / "mongod.log").read_bytes()
-            with self.log.with_suffix(".mongod.log").open("ab") as file:
+            with self._saved_log.with_suffix(".mongod.log").open("ab") as file:
                 file.write(text)
 
 
@@ -145,10 +170,11 @@ class Hosts:
         *,
         in_sandbox: bool,
         disk_bytes: int = DISK_BYTES,
+        has_real_disks: bool = False,
     ) -> None:
         """`plan` is the name, the queues and the slots of each host's node; without queues, a host has no node. Nothing
-        is started yet."""
-        self.in_sandbox = in_sandbox
+        is started yet. `has_real_disks`: they can hang, and have the logs of the nodes until the end."""
+        self.in_sandbox, self._has_real_disks = in_sandbox, has_real_disks
         self._opened = ExitStack()
         self._lab = self._opened.enter_context(Lab(folder, is_isolated=in_sandbox))
         self._mesh = LabMesh(self._lab)
@@ -165,14 +191,18 @@ class Hosts:
         return next(iter(self.all.values()))
 
     def _make(self, name: str, queues: tuple[str, ...], slots: int, disk_bytes: int) -> Host:
-        host, folder = self._lab.add_host(name, disk_bytes=disk_bytes), self._lab.folder
+        host = self._lab.add_host(name, disk_bytes=disk_bytes, has_real_disk=self._has_real_disks)
+        folder = self._lab.folder
         host.environment |= {
             "MESHFLOW_MESH__TIMEOUT_S": "3",
             "MESHFLOW_KEY_FILE": str(self.key_file),
             FOLDER_VARIABLE: str(folder),
         }
         address = f"{host.ip}:{PORT if self.in_sandbox else free_port()}"
-        return Host(name, queues, slots, host.folder, folder / f"{name}.log", address, self.in_sandbox, host=host)
+        made = Host(name, queues, slots, host.folder, folder / f"{name}.log", address, self.in_sandbox, host=host)
+        if self._has_real_disks:
+            made.log = host.folder / "node.log"
+        return made
 
     def __enter__(self) -> "Hosts":
         with self._opened as opened:

@@ -1,7 +1,8 @@
 """For how long runs have stood still. Pure.
 
 A run moves when it is accepted, while one of its tasks works, when a task gets an answer to a write or completes, and
-when the store shows its end. What happens on a host does not count while that host is lost.
+when the store shows its end. What happens on a host does not count while that host is lost. On a host that
+half works, only the tasks count whose results the log has from there.
 """
 
 import math
@@ -16,6 +17,7 @@ from meshflow.testing.chaos.history import (
     Ended,
     Event,
     Healed,
+    LoggedEnd,
     Started,
     Submitted,
     Written,
@@ -37,13 +39,14 @@ class FaultWindow(NamedTuple):
     nodes: tuple[str, ...]
     began_at: float
     ended_at: float
+    is_partial: bool = False
 
 
 def fault_windows(history: Sequence[Event]) -> list[FaultWindow]:
     """The faults of a history."""
     healed_at = {event.round: event.at for event in history if isinstance(event, Healed)}
     applied = [event for event in history if isinstance(event, Applied)]
-    return [FaultWindow(event.nodes, event.at, healed_at.get(event.round, math.inf)) for event in applied]
+    return [FaultWindow(each.nodes, each.at, healed_at.get(each.round, math.inf), each.is_partial) for each in applied]
 
 
 def pauses(history: Sequence[Event]) -> list[Pause]:
@@ -51,11 +54,14 @@ def pauses(history: Sequence[Event]) -> list[Pause]:
     round_of = {event.mark: event.round for event in history if isinstance(event, Submitted)}
     ended_at = {event.run: event.at for event in history if isinstance(event, Ended)}
     windows = fault_windows(history)
+    ends = [event for event in history if isinstance(event, LoggedEnd) and event.state == "completed"]
+    used = {(end.run.partition("/")[0], end.task, end.node) for end in ends}
     moves: dict[str, list[tuple[float, float]]] = defaultdict(list)
     for event in history:
         if isinstance(event, Started | Completed | Written):
-            losses = [each.began_at for each in windows if event.node in each.nodes and event.at < each.ended_at]
-            lost_at = min(losses, default=math.inf)
+            faults = [each for each in windows if event.node in each.nodes and event.at < each.ended_at]
+            is_used = (event.run, event.task, event.node) in used
+            lost_at = min((each.began_at for each in faults if not (each.is_partial and is_used)), default=math.inf)
             if event.at < lost_at:
                 work_s = event.work_s if isinstance(event, Started) else 0.0
                 moves[event.run].append((event.at, min(event.at + work_s, lost_at)))

@@ -8,11 +8,16 @@ import itertools
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 PART_COUNT = 5
 LINK_COUNT = 4
 SUB_DAG_COUNT = 3
 WRITER_COUNT = 6
+LONG_COUNT = 2
+READER_COUNT = 18
+DATA_FILE = "data/number"
+"""What the tasks of `reads` need in the home folder of their host. It contains 1."""
 WRITTEN = "written"
 """The field to which the tasks of `writes` append."""
 LARGE_BYTES = 10 * 1000 * 1000
@@ -93,6 +98,11 @@ def _writes(seed: int) -> Plan:
     return Plan(str(seed + WRITER_COUNT), after | {task: (before,) for before, task in itertools.pairwise(chain)})
 
 
+def _counts(name: str, count: int, seed: int) -> Plan:
+    parts = tuple(f"main:1/{name}{number}" for number in range(count))
+    return Plan(str(seed + count), dict.fromkeys(parts, ()) | {"main:1/total": parts})
+
+
 _PLANS: dict[str, Callable[[int], Plan]] = {
     "sums": _sums,
     "appends": _appends,
@@ -101,8 +111,10 @@ _PLANS: dict[str, Callable[[int], Plan]] = {
     "retries": _retries,
     "once": _once,
     "writes": _writes,
+    "long": partial(_counts, "work", LONG_COUNT),
+    "reads": partial(_counts, "read", READER_COUNT),
 }
 """Each kind is a file in `workflows/`."""
 
-KINDS = tuple(kind for kind in _PLANS if kind != "writes")
-"""The workflows of the mix. The tasks of `writes` need a store that is back within seconds."""
+KINDS = tuple(kind for kind in _PLANS if kind not in ("writes", "long", "reads"))
+"""The workflows of the mix. The others need three hosts, and a store that is back within seconds."""

@@ -15,6 +15,7 @@ from meshflow.testing.chaos.history import (
     Observed,
     Refused,
     Repaired,
+    Reported,
     Submitted,
 )
 from meshflow.testing.chaos.pauses import pauses
@@ -24,6 +25,7 @@ _NOT_APPLIED = ("not applied", "-")
 
 HEADS = ("FAULT", "VICTIM", "ROUNDS", "RUNS", "REFUSED", "LOST", "DOUBLED", "OTHER", "WORST DELAY")
 REPLICA_HEADS = (*HEADS[:-1], "MEDIAN PAUSE", "WORST PAUSE", "WORST REPAIR")
+HALF_BROKEN_HEADS = (*REPLICA_HEADS[:-1], "RESTARTED", "NAMED")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +46,13 @@ class Row:
     worst_delay_s: float
     """The longest time from the submission of a run to its end."""
     pauses_s: tuple[float, ...] = ()
-    """With a replicated store: for each round, the longest time for which one of its runs stood still."""
+    """On three hosts: for each round, the longest time for which one of its runs stood still."""
     repairs_s: tuple[float, ...] = ()
-    """With a replicated store: for each round, the time from the return of the host until the set was whole."""
+    """On three hosts: for each round, the time from the end of the fault until the mesh was whole."""
+    restarted: int = 0
+    """The number of tasks on healthy hosts that began again. They are among `other`."""
+    named: int = 0
+    """The number of rounds in which `status` has named the host."""
 
 
 def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
@@ -70,6 +76,7 @@ def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
     repair_of = {
         each.round: round(each.at - healed_at[each.round], 3) for each in history if isinstance(each, Repaired)
     }
+    named = [cell_of[each.round] for each in history if isinstance(each, Reported) and each.is_named]
 
     def count(cell: tuple[str, str], marks: Iterable[int]) -> int:
         return sum(cell_of[round_of_mark[mark]] == cell for mark in marks)
@@ -89,6 +96,8 @@ def rows(history: Sequence[Event], problems: Iterable[Problem]) -> list[Row]:
             worst_delay_s=delays[cell],
             pauses_s=tuple(seconds for number, seconds in pause_of.items() if cell_of[number] == cell),
             repairs_s=tuple(seconds for number, seconds in repair_of.items() if cell_of[number] == cell),
+            restarted=problems_of(cell, Finding.RESTARTED),
+            named=named.count(cell),
         )
         for cell in dict.fromkeys(cell_of.values())
     ]
@@ -104,3 +113,8 @@ def replica_cells_of(row: Row) -> list[str]:
     """A row as texts, under `REPLICA_HEADS`."""
     times = ((statistics.median, row.pauses_s), (max, row.pauses_s), (max, row.repairs_s))
     return [*cells_of(row)[:-1], *(f"{pick(values):.1f} s" if values else "-" for pick, values in times)]
+
+
+def half_broken_cells_of(row: Row) -> list[str]:
+    """A row as texts, under `HALF_BROKEN_HEADS`."""
+    return [*replica_cells_of(row)[:-1], str(row.restarted), str(row.named)]

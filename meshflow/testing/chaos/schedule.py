@@ -49,6 +49,24 @@ class Fault(Enum):
     """The host is killed, and returns with an empty disk."""
     MOVE = "move"
     """The host is killed, and returns at another address."""
+    DEAF = "deaf"
+    """New connections to the host are dropped, as by a firewall."""
+    DEAF_NEWCOMER = "deaf-newcomer"
+    """The same for a host whose node joins only then."""
+    MUTE = "mute"
+    """Every packet from the host is dropped."""
+    NO_DIALLING = "no-dialling"
+    """New connections from the host are dropped."""
+    CUT_LINK = "cut-link"
+    """Every packet between the host and one other is dropped."""
+    CRAWLING_LINK = "crawling-link"
+    """The host's link carries little, either way."""
+    STARVED = "starved"
+    """As `SLOW`, with a much smaller part of its time."""
+    HANGING_DISK = "hanging-disk"
+    """Writes to the disk of the host do not return."""
+    NO_DATA = "no-data"
+    """The host lacks the data folder, so it fails every task that needs this."""
 
 
 class Victim(Enum):
@@ -68,6 +86,8 @@ class Victim(Enum):
     """The whole host that has the primary of a replicated store."""
     SECONDARY = "secondary"
     """One of the two other hosts with a replica."""
+    MEMBER = "member"
+    """One of two hosts beside the one with the embedded store."""
 
 
 _ONE_NODE = (Victim.OWNER, Victim.WORKER, Victim.STORE, Victim.SUBMITTER)
@@ -93,6 +113,18 @@ REPLICA_CELLS: dict[Fault, tuple[Victim, ...]] = dict.fromkeys(
     (Fault.KILL, Fault.PAUSE, Fault.PARTITION, Fault.WIPE, Fault.MOVE), (Victim.PRIMARY, Victim.SECONDARY)
 )
 """The same with a replicated store."""
+
+HALF_BROKEN = (
+    *(Fault.DEAF, Fault.DEAF_NEWCOMER, Fault.MUTE, Fault.NO_DIALLING, Fault.CUT_LINK, Fault.CRAWLING_LINK),
+    *(Fault.STARVED, Fault.HANGING_DISK, Fault.DISK_FULL, Fault.NO_DATA),
+)
+
+HALF_BROKEN_CELLS: dict[Fault, tuple[Victim, ...]] = dict.fromkeys(HALF_BROKEN, (Victim.MEMBER,))
+HALF_BROKEN_REPLICA_CELLS: dict[Fault, tuple[Victim, ...]] = {
+    fault: (Victim.SECONDARY,) if fault is Fault.DEAF_NEWCOMER else (Victim.PRIMARY, Victim.SECONDARY)
+    for fault in HALF_BROKEN
+}
+"""The same for a host that half works, with either store."""
 
 NETWORK = (Fault.PARTITION, Fault.ONE_WAY, Fault.LOSS, Fault.LINK_DOWN, Fault.SLOW_LINK, Fault.DELAY)
 """Faults that need a separate network for each host."""

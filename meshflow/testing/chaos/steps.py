@@ -42,14 +42,14 @@ def folder() -> Path:
     return Path(os.environ[FOLDER_VARIABLE])
 
 
-def noted(step: Step, *, is_short: bool = False) -> Step:
-    """The same step with a note before and after it, and a pause between them."""
+def noted(step: Step, *, is_short: bool = False, work_s: float = 0.0) -> Step:
+    """The same step with a note before and after it, and a pause between them: `work_s`, or else a random one."""
 
     def run(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
         execution = os.urandom(6).hex()
-        work_s = random.uniform(*(_SHORT_S if is_short or random.random() >= _LONG_SHARE else _LONG_S))
-        _note("start", context, execution=execution, work_s=work_s)
-        time.sleep(work_s)
+        pause_s = work_s or random.uniform(*(_SHORT_S if is_short or random.random() >= _LONG_SHARE else _LONG_S))
+        _note("start", context, execution=execution, work_s=pause_s)
+        time.sleep(pause_s)
         step(data, store, signal, context)
         _note("complete", context, execution=execution)
 

@@ -22,6 +22,8 @@ from meshflow.testing.chaos.hosts import ChaosFailed, Host
 
 WORKFLOWS = Path(__file__).parent / "workflows"
 
+_POLL_S = 0.05
+
 
 class Submitter:
     """The process of the client, from the view of the experiment. A thread adds the result of each submission to
@@ -67,6 +69,12 @@ class Submitter:
         """Whether the result of every submission is known."""
         with self._lock:
             return not self._waiting
+
+    def await_idle(self, limit_s: float) -> None:
+        """Wait for `is_idle`, but not for longer than this."""
+        until = time.monotonic() + limit_s
+        while not self.is_idle() and time.monotonic() < until:
+            time.sleep(_POLL_S)
 
     def kill(self) -> None:
         """End the process with SIGKILL."""

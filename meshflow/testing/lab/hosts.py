@@ -14,7 +14,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -46,6 +46,17 @@ _PROGRAMS = ("ip", "tc", "mount", "unshare", "nsenter", "hostname")
 _FOLDERS = ("home", "run", "state", "tmp")
 _TMP = Path("/tmp")
 _TABLE = "inet meshflow_lab"
+
+_FORMAT = 'mkfs.ext4 -q -m 0 "$1/image" $2; mount -o loop,discard "$1/image" "$1"; chmod 700 "$1"'
+"""The image is in memory, below its own mount, so it goes with the lab."""
+
+_FREEZE = """
+trap '' HUP INT TERM PIPE
+mountpoint -q "$1" && cd "$1" && fsfreeze --freeze . || exit
+echo frozen
+read line
+fsfreeze --unfreeze .
+"""
 
 
 @cache
@@ -106,6 +117,7 @@ class Host:
         """What its programs see."""
         self.shared: Sequence[str] = ()
         """The entries of its `/tmp` that are those of the machine."""
+        self.has_real_disk = False
         self._switch = switch.prefix if switch else []
 
     # --- programs ---
@@ -146,6 +158,26 @@ class Host:
             raise LabFailed(f"the host {self.name!r} has no namespaces")
         return self.spaces
 
+    @contextmanager
+    def frozen_disk(self) -> Iterator[None]:
+        """In this block, all writes to its disk hang. This needs `has_real_disk`.
+
+        A process that waits for a frozen disk cannot be killed. So a shell outside the lab thaws it when its pipe
+        closes, however this process ends.
+        """
+        if not self.has_real_disk:
+            raise LabFailed(f"the host {self.name!r} has no disk that can be frozen")
+        command = ["nsenter", "-t", str(self._spaces.pid), "--mount", "sh", "-c", _FREEZE, "sh", str(self.folder)]
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, start_new_session=True) as sh:
+            assert sh.stdout is not None
+            if (said := sh.stdout.readline()) != b"frozen\n":
+                raise LabFailed(f"the disk of {self.name!r} could not be frozen: {said.decode(errors='replace')}")
+            try:
+                yield
+            finally:
+                sh.communicate(b"\n")  # A line, because a fork of this process may hold the pipe open.
+
     # --- the network ---
 
     def traffic(self) -> Traffic:
@@ -171,13 +203,15 @@ class Host:
         """Let the switch carry its packets, or lose them. Nobody is told: both ends still see their link."""
         self._configure(f"ip link set {self.cable} {f'master {BRIDGE}' if is_on else 'nomaster'}", at_switch=True)
 
-    def drop(self, *directions: Direction, percent: int = 100) -> None:
+    def drop(self, *directions: Direction, percent: int = 100, only_new: bool = False, peer: str = "") -> None:
         """Make the host deaf (`input`) or mute (`output`), for a share of its packets; with no direction, neither. This
-        needs `nft`."""
+        needs `nft`. `only_new`: only for packets that begin a connection. `peer`: only toward this address."""
         chance = f"numgen random mod 100 < {percent}" if percent < 100 else ""
+        kind = "tcp flags & (syn|ack) == syn" if only_new else ""
+        peers = {"input": f"ip saddr {peer}", "output": f"ip daddr {peer}"} if peer else {}
         chains = "".join(
             f"chain {each} {{\ntype filter hook {each} priority 0; policy accept;\n"
-            f'{each[0]}ifname "{INTERFACE}" {chance} counter drop\n}}\n'
+            f'{each[0]}ifname "{INTERFACE}" {peers.get(each, "")} {kind} {chance} counter drop\n}}\n'
             for each in directions
         )
         self._configure("nft -f -", f"add table {_TABLE}\ndelete table {_TABLE}\ntable {_TABLE} {{\n{chains}}}\n")
@@ -233,8 +267,11 @@ class Lab:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def add_host(self, name: str, *, disk_bytes: int | None = None, setup: Sequence[str] = ()) -> Host:
+    def add_host(
+        self, name: str, *, disk_bytes: int | None = None, has_real_disk: bool = False, setup: Sequence[str] = ()
+    ) -> Host:
         """A new host. With `disk_bytes`, its folders are on a disk of that size, which is seen only `inside` the lab.
+        `has_real_disk`: this is an image with ext4, which needs `mkfs.ext4` and a loop device.
         The shell commands of `setup` run on it first, and may mount what only this host has.
 
         Raises:
@@ -245,6 +282,9 @@ class Lab:
         if self._switch and disk_bytes:
             options = f"size={disk_bytes},mode=0700"
             run("env", "-C", "/", *self._switch.prefix, "mount", "-t", "tmpfs", "-o", options, "disk", str(folder))
+            if has_real_disk:
+                size = f"{disk_bytes // 1024}K"
+                run("env", "-C", "/", *self._switch.prefix, "sh", "-ec", _FORMAT, "sh", str(folder), size)
         if self._switch is None:
             for each in _FOLDERS:
                 (folder / each).mkdir(mode=0o700)
@@ -255,7 +295,7 @@ class Lab:
             names.write(f"{ip} {name}\n")
         spaces = Spaces([*self._boot(folder), *setup], self._switch)
         host = self.hosts[name] = Host(name, ip, folder, spaces, self._switch)
-        host.shared = self._shared
+        host.shared, host.has_real_disk = self._shared, has_real_disk and bool(disk_bytes)
         host._configure(f"ip link add {host.cable} up type veth peer {INTERFACE} netns {spaces.pid}", at_switch=True)
         host.connect(is_on=True)
         host.move(ip)
