@@ -11,11 +11,14 @@ Invariants:
    exception is a trial, until a node has joined.
 3. The scheduler gets one job in `submit_s` and one question in `poll_s`, has at most `max_pending` jobs that wait, and
    hears nothing from a pool without jobs or demand. After an error, the pause doubles.
-4. After `MAX_FAILURES` jobs in a row that were of no use, the pool pauses. Jobs that have ended while nobody watched
-   do not count, because the mesh was perhaps down.
+4. After `MAX_FAILURES` jobs in a row that were of no use, the pool tries one at a time, with pauses that double. If
+   no node has ever joined, its options are wrong, and it stops. Jobs that have ended while nobody watched do not
+   count, because the mesh was perhaps down.
+5. A pool keeps tasks from later pools only while its jobs come, and take tasks.
 """
 
 import math
+import re
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
@@ -34,7 +37,13 @@ MAX_FAILURES = 3
 _MAX_PAUSE_S = 900.0
 """The pauses after errors grow up to this."""
 
+_MAX_RETRY_POLLS = 10
+"""Those after failed jobs grow up to this many times `poll_s`."""
+
 _MAX_REASON_CHARS = 40
+
+_NOT_LAUNCHED = re.compile(r"requeued.held$")
+"""Slurm's reason for a job that it could not start on its host, and that waits until somebody releases it."""
 
 _PENDING = (Phase.UNCONFIRMED, Phase.PENDING)
 _WITHOUT_WORK = (Phase.JOINED, Phase.UNUSED)
@@ -64,9 +73,19 @@ def submitter_of(pool: Pool, alive: Sequence[Member]) -> NodeId | None:
     return owner_of(RunId(pool.prefix), able) if able else None
 
 
-def is_paused(pool: Pool) -> bool:
-    """Whether it starts no jobs, because the last ones have failed."""
+def is_failing(pool: Pool) -> bool:
+    """Whether its last jobs have all failed."""
     return len(pool.failures) >= MAX_FAILURES
+
+
+def is_paused(pool: Pool) -> bool:
+    """Whether it starts no jobs, because none has ever worked."""
+    return is_failing(pool) and not pool.measured
+
+
+def was_not_launched(job: PoolJob) -> bool:
+    """Whether the batch system has failed to start it, and will not try again."""
+    return _NOT_LAUNCHED.search(job.reason) is not None
 
 
 def is_suspended(job: PoolJob) -> bool:
@@ -92,6 +111,8 @@ def _activity(pool: Pool) -> str:
     pending = [job for job in pool.jobs if job.phase in _PENDING]
     if is_paused(pool):
         return f"is paused after {MAX_FAILURES} failed jobs"
+    if is_failing(pool):
+        return "tries again after failed jobs; see meshflow status"
     if pool.problem:
         return "gets errors from the batch system"
     if any(job.is_late for job in pending):
@@ -120,8 +141,7 @@ def jobs_wanted(pools: Sequence[Pool], demand: Demand) -> dict[str, int]:
     has room do not count for later ones."""
     left, wanted = dict(demand), {}
     for pool in pools:
-        size, load = size_of(pool), 0.0
-        room = pool.max_jobs - sum(job.phase is Phase.WORKING for job in pool.jobs)
+        size, room, load = size_of(pool), _room(pool), 0.0
         for (queue, needs), count in () if is_paused(pool) or pool.is_closed else left.items():
             amounts = {CPUS: 1, **amounts_of(needs)}
             if queue in pool.template.queues and not lacking(amounts, size):
@@ -130,6 +150,13 @@ def jobs_wanted(pools: Sequence[Pool], demand: Demand) -> dict[str, int]:
                 load += count / at_once
         wanted[pool.name] = math.ceil(round(load, 9))
     return wanted
+
+
+def _room(pool: Pool) -> int:
+    """The number of further nodes that can be expected soon (invariant 5)."""
+    if pool.problem or pool.failures or any(job.is_overdue or job.phase is Phase.UNUSED for job in pool.jobs):
+        return 0
+    return pool.max_jobs - sum(job.phase is Phase.WORKING for job in pool.jobs)
 
 
 class _History:
@@ -165,13 +192,16 @@ class Scaler:
         """A command may have been cut short, and its request may still wait at the scheduler."""
         self._listed_by = {job.number: now + self._grace_s for job in pool.jobs if job.phase is Phase.UNCONFIRMED}
         """The time until which each of the latest jobs may be missing in a list."""
+        self._pending_since: dict[int, float] = {}
         self._running_since: dict[int, float] = {}
         """For the jobs that run, and have not joined."""
         self._young_until: dict[int, float] = {}
         """For each node that has just joined, the time before which it does not end by itself."""
         self._listed_at = -math.inf
         self._list_at = now
-        self._submit_at = now
+        self._submit_at = self._retry_at = now
+        self._retry_s = pace.poll_s
+        """The pause after the next failure of a failing pool."""
         self._list_errors = self._submit_errors = 0
         self._observed_at = now
         self._was_away = bool(pool.jobs)
@@ -235,15 +265,28 @@ class Scaler:
         self._ready_count = sum(jobs[at].phase in _WITHOUT_WORK for at, node in own.items() if not node[0].is_draining)
         next_number = max([self.pool.next_number, *(number + 1 for number in jobs)])
         self.pool = replace(self.pool, jobs=tuple(jobs[number] for number in sorted(jobs)), next_number=next_number)
+        self._note_overdue_jobs(now)
         if listing is None:
             return []
         self._note_late_jobs(now)
         for job in self.pool.jobs:
-            is_overdue = self._listed_at >= self._listed_by.get(job.number, -math.inf)
-            if job.number not in listing and job.number not in own and is_overdue:
-                self._ended(job)
+            must_be_listed = self._listed_at >= self._listed_by.get(job.number, -math.inf)
+            if job.number not in listing and job.number not in own and must_be_listed:
+                self._ended(job, now)
+            elif job.phase is Phase.PENDING and was_not_launched(job):
+                self._failed(job, now)
         self._was_away = False
         return self._cancel_spare(now)
+
+    def _note_overdue_jobs(self, now: float) -> None:
+        pool, jobs = self.pool, []
+        pending = [job.number for job in pool.jobs if job.phase in _PENDING]
+        self._pending_since = {number: self._pending_since.get(number, now) for number in pending}
+        for job in pool.jobs:
+            since = self._pending_since.get(job.number)
+            is_overdue = since is not None and (job.is_overdue or now - since >= self._pace.wait_s)
+            jobs.append(replace(job, is_overdue=is_overdue))
+        self.pool = replace(pool, jobs=tuple(jobs))
 
     def _note_late_jobs(self, now: float) -> None:
         pool, jobs = self.pool, []
@@ -270,16 +313,25 @@ class Scaler:
         is_unused = self._settled(now) and job.phase in _WITHOUT_WORK
         return replace(job, phase=Phase.UNUSED if is_unused else Phase.JOINED)
 
-    def _ended(self, job: PoolJob) -> None:
+    def _ended(self, job: PoolJob, now: float) -> None:
         self._listed_by.pop(job.number, None)
-        pool, has_crashed = self.pool, self._young_until.pop(job.number, None) is not None and job.phase is Phase.JOINED
-        failures = pool.failures
-        if job.number >= pool.first_number and not self._was_away:
+        has_crashed = self._young_until.pop(job.number, None) is not None and job.phase is Phase.JOINED
+        if job.number >= self.pool.first_number and not self._was_away:
             if job.phase in (Phase.PENDING, Phase.UNUSED) or has_crashed:
-                failures = (*failures, Failure(job, self._output_of(pool.job_name(job))))[-MAX_FAILURES:]
-            elif job.phase is Phase.JOINED and not is_paused(pool):
-                failures = ()
-        self.pool = replace(pool, jobs=tuple(each for each in pool.jobs if each is not job), failures=failures)
+                self._failed(job, now)
+            elif job.phase is Phase.JOINED:
+                self.pool = replace(self.pool, failures=())
+        self.pool = replace(self.pool, jobs=tuple(each for each in self.pool.jobs if each is not job))
+
+    def _failed(self, job: PoolJob, now: float) -> None:
+        pool, poll_s = self.pool, self._pace.poll_s
+        if not is_failing(pool):
+            self._retry_s = poll_s
+        elif now >= self._retry_at:  # Jobs that fail together lengthen the pause only once.
+            self._retry_s = min(2 * self._retry_s, _MAX_RETRY_POLLS * poll_s)
+        self._retry_at = now + self._retry_s
+        failures = (*pool.failures, Failure(job, self._output_of(pool.job_name(job))))
+        self.pool = replace(pool, failures=failures[-MAX_FAILURES:])
 
     # --- what to do ---
 
@@ -292,7 +344,8 @@ class Scaler:
         pending = [job for job in pool.jobs if job.phase is Phase.PENDING]
         room = pool.max_jobs - sum(job.phase not in (Phase.PENDING, Phase.CANCELLED) for job in pool.jobs)
         wanted = max(self._wanted.since(now - pool.template.idle_s), default=room)
-        kept = [job for job in pending if job.number >= pool.first_number][: max(0, min(room, self._or_trial(wanted)))]
+        useful = [job for job in pending if job.number >= pool.first_number and not was_not_launched(job)]
+        kept = useful[: max(0, min(room, self._or_trial(wanted)))]
         spare = {job.number: None for job in pending if job.id and job not in kept}
         jobs = tuple(replace(job, phase=Phase.CANCELLED) if job.number in spare else job for job in pool.jobs)
         self.pool = replace(pool, jobs=jobs)
@@ -307,6 +360,8 @@ class Scaler:
         if now < self._submit_at or self._list_errors or self._was_away or is_paused(pool):
             return None
         pending_count = sum(job.phase in _PENDING for job in pool.jobs)
+        if is_failing(pool) and (now < self._retry_at or pending_count or self._ready_count):
+            return None
         is_full = len(pool.jobs) >= pool.max_jobs or pending_count >= self._pace.max_pending
         if is_full or pending_count + self._ready_count * bool(pool.measured) >= self._or_trial(self._settled(now)):
             return None

@@ -12,7 +12,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 
-from meshflow.core.pools import is_paused, submitter_of
+from meshflow.core.pools import submitter_of
 from meshflow.ids import POOLS, RunId
 from meshflow.machines import batch
 from meshflow.network.folder import ADDRESSES_FILE
@@ -78,13 +78,13 @@ def put_pool(store: Store, pool: Pool) -> Pool:
 
 
 def updated(old: Pool, new: Pool) -> Pool:
-    """A pool with other options. If they change its jobs, or if it was paused, it begins with a trial again."""
+    """A pool with other options. If they change its jobs, it begins with a trial again."""
     if old.mesh != new.mesh:  # It has come with a backup, and its jobs belong to the other mesh.
         return new
     new = replace(new, prefix=old.prefix, jobs=old.jobs, next_number=old.next_number, first_number=old.next_number)
     if (old.template, old.folder) != (new.template, new.folder) or old.is_closed:
         return new
-    return replace(new, first_number=old.first_number, measured="" if is_paused(old) else old.measured)
+    return replace(new, first_number=old.first_number, measured=old.measured)
 
 
 class PoolCloser:

@@ -86,6 +86,8 @@ class PoolJob(Struct):
     """Whether it has run for long, and its node has not joined."""
     output: tuple[str, ...] = ()
     """Its last lines, while it is late."""
+    is_overdue: bool = False
+    """Whether it has been pending for `wait_s`, so that other pools no longer count on this one."""
 
 
 class Failure(Struct):

@@ -4,7 +4,7 @@ import time
 from functools import partial
 
 from meshflow.core.membership.view import is_living
-from meshflow.core.pools import Scaler, demand_of, is_paused, jobs_wanted, submitter_of
+from meshflow.core.pools import Scaler, demand_of, is_failing, jobs_wanted, submitter_of
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import POOLS, NodeId
 from meshflow.machines import batch
@@ -65,7 +65,7 @@ class Submitter:
     def problem(self) -> str:
         """What the log of the node should say."""
         pool = self._scaler.pool
-        return "it is paused, because its jobs fail; see meshflow status" if is_paused(pool) else pool.problem
+        return "its jobs fail; see meshflow status" if is_failing(pool) else pool.problem
 
     def turn(self) -> None:
         """Look at the jobs and the mesh, and do what is due.

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from meshflow.core.pools import MAX_FAILURES, is_paused, is_suspended, offer_of, submitter_of
+from meshflow.core.pools import MAX_FAILURES, is_failing, is_paused, is_suspended, offer_of, submitter_of, was_not_launched
 from meshflow.protocol.member import Status
 from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import MAX_AMOUNT, amounts_of, to_text
@@ -39,7 +39,7 @@ class PoolReport(Struct):
 
     @property
     def state(self) -> str:
-        """`active`, `paused` after failures, `closing`, or `inactive` without a node."""
+        """`active`, `paused` after failed trials, `closing`, or `inactive` without a node."""
         if self.pool.is_closed:
             return "closing"
         return "inactive" if not self.node else "paused" if is_paused(self.pool) else "active"
@@ -82,7 +82,7 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
         elif is_paused(pool):
             text = f"{subject} is paused after {MAX_FAILURES} failed jobs; {_failure_text(pool, pool.failures[-1])}"
             found.append(Problem("pool_paused", text, "correct this, and repeat its meshflow up", _output(pool)))
-        elif pool.failures and not pool.measured:
+        elif is_failing(pool) or (pool.failures and not pool.measured):
             text = f"{subject} tries another job; {_failure_text(pool, pool.failures[-1])}"
             found.append(Problem("pool_job_failed", text, "", _output(pool)))
         if stuck := [job for job in report.jobs if _NEVER.match(job.reason)]:
@@ -103,6 +103,8 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
 
 def _failure_text(pool: Pool, failure: Failure) -> str:
     name = pool.job_name(failure.job)
+    if was_not_launched(failure.job):
+        return f"the batch system could not start {name}: {failure.job.reason}"
     if failure.job.phase is Phase.UNUSED:
         return f"the node of {name} took none of the tasks that waited for it"
     if failure.job.phase is Phase.JOINED:

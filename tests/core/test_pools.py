@@ -53,7 +53,7 @@ class Cluster:
     saved: Pool = field(default_factory=pool)
     waiting: int = 0
     starts: str = "working"
-    """What becomes of a job: `working`, `idle`, `pending`, `running` without a node, or `crashing`."""
+    """What becomes of a job: `working`, `idle`, `pending`, `held`, `running` without a node, or `crashing`."""
     error: str = ""
     """`refuses` all commands, or `hangs` after it has taken a job."""
     lifetime_s: int = 8 * HOUR_S
@@ -85,7 +85,11 @@ class Cluster:
             if self.error == "refuses":
                 scaler.list_failed("timeout", self.now)
             else:
-                rows = [Listed(f"id {name}", name, state.upper(), "Priority") for name, state in self.jobs.items()]
+                said = {"held": ("PENDING", "launch failed requeued held")}
+                rows = [
+                    Listed(f"id {name}", name, *said.get(state, (state.upper(), "Priority")))
+                    for name, state in self.jobs.items()
+                ]
                 scaler.listed([*rows, Listed("9", "p-other-1")], self.now)
         wanted = jobs_wanted([scaler.pool], {PLAIN: self.waiting})[scaler.pool.name]
         spare = scaler.observe(self._nodes(), wanted, self.now)
@@ -150,6 +154,31 @@ def test_a_task_counts_for_the_oldest_pool_with_room() -> None:
     busy = replace(first, jobs=(PoolJob(1, Phase.WORKING), PoolJob(2, Phase.PENDING)))
     assert jobs_wanted([busy, second], {PLAIN: 20}) == {"first": 5, "second": 3}
     assert jobs_wanted([replace(first, is_closed=True), second], {PLAIN: 8}) == {"first": 0, "second": 2}
+
+
+@pytest.mark.parametrize(
+    "trouble", [{"starts": "pending"}, {"starts": "running"}, {"starts": "crashing"}, {"starts": "idle"}, {"error": "refuses"}]
+)
+def test_a_pool_whose_jobs_do_not_come_leaves_the_tasks_to_the_next(trouble: dict[str, str]) -> None:
+    def wanted() -> dict[str, int]:
+        return jobs_wanted([cluster.saved, pool("next")], {PLAIN: 12})
+
+    cluster = after_trial(waiting=12, **trouble)
+    assert wanted() == {"p": 3, "next": 0}
+    cluster.run(70)
+    for _ in range(200):
+        assert wanted() == {"p": 3, "next": 3}, "it keeps its places in the queue"
+        if (cluster.now, cluster.starts) == (300, "pending"):
+            cluster.restart()
+        cluster.turn()
+
+
+def test_a_pool_whose_jobs_start_keeps_its_tasks() -> None:
+    cluster = after_trial(waiting=60)
+    for _ in range(100):
+        cluster.turn()
+        assert jobs_wanted([cluster.saved, pool("next")], {PLAIN: cluster.waiting})["next"] == 0
+    assert len(cluster.jobs) == 15
 
 
 def test_demand_includes_calls_that_can_leave_their_host() -> None:
@@ -285,28 +314,52 @@ def test_three_jobs_that_never_join_pause_the_pool_and_show_their_output() -> No
     assert problem.output == tuple(f"p-abc-{number}: no python in p-abc-{number}" for number in (1, 2, 3))
 
 
-def test_nodes_that_take_none_of_the_waiting_tasks_pause_the_pool() -> None:
+@pytest.mark.parametrize("fault", ["crashing", "held"])
+def test_a_pool_that_has_worked_tries_one_job_at_a_time_until_its_fault_has_passed(fault: str) -> None:
+    cluster = after_trial(waiting=40, starts=fault).run(2 * HOUR_S)
+    pauses_s = [later - at for (at, _), (later, _) in pairwise(cluster.submits)]
+    assert pauses_s[-1] == max(pauses_s) >= 600
+    assert len(cluster.submits) < 25
+    (problem,) = [each for each in problems(cluster) if each.code == "pool_job_failed"]
+    assert ("requeued held" in problem.text, is_paused(cluster.saved)) == (fault == "held", False)
+    assert "failed jobs" in offer_of(cluster.saved).activity
+    cluster.starts = "working"
+    assert [*cluster.run(900).jobs.values()] == ["working"] * 10
+    assert not problems(cluster)
+
+
+def test_a_failing_pool_is_silent_while_nothing_waits() -> None:
+    cluster = after_trial(waiting=4, starts="crashing").run(600)
+    cluster.waiting, count = 0, len(cluster.submits)
+    assert len(cluster.run(HOUR_S).submits) == count
+
+
+def test_a_job_that_is_held_after_a_failed_launch_is_replaced() -> None:
+    cluster = after_trial(waiting=4, starts="held").run(40)
+    cluster.starts = "working"
+    assert cluster.run(120).jobs == {"p-abc-2": "working"}
+
+
+def test_nodes_that_take_none_of_the_waiting_tasks_are_failures() -> None:
     cluster = after_trial(waiting=4, starts="idle")
     for _ in range(6):
         assert len(cluster.run(300).jobs) <= 1
         cluster.jobs.clear()
-    assert len(cluster.submits) == 4, "the fourth is submitted before a list shows the end of the third"
     assert "took none of the tasks" in problems(cluster)[0].text
 
 
-@pytest.mark.parametrize(("life_s", "count"), [(20, 3), (300, 6)])
-def test_nodes_that_join_and_die_at_once_pause_the_pool(life_s: int, count: int) -> None:
+@pytest.mark.parametrize("life_s", [20, 300])
+def test_nodes_that_join_and_die_at_once_are_failures(life_s: int) -> None:
     saved = replace(pool(max_jobs=1), measured=f"cpus=4 memory={GB}")
     cluster = Cluster(saved, starts="idle")
     for _ in range(6):
         cluster.waiting = 4
-        for _ in range(100):
-            if not cluster.jobs:
-                cluster.turn()
+        while not cluster.jobs:
+            cluster.turn()
         cluster.waiting = 0
         cluster.run(life_s).jobs.clear()
-    assert len(cluster.run(120).submits) == count
-    assert ["ended soon after it had joined" in each.text for each in problems(cluster)] == [True] * (count == 3)
+    assert len(cluster.run(120).submits) == 6
+    assert ["ended soon after it had joined" in each.text for each in problems(cluster)] == [True] * (life_s == 20)
 
 
 def test_a_job_that_runs_without_joining_shows_its_output() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.pools import Listed, is_paused
+from meshflow.core.pools import Listed
 from meshflow.core.upkeep.cleaner import Rule
 from meshflow.ids import NodeId
 from meshflow.machines import batch
@@ -46,7 +46,7 @@ def test_only_the_last_claimant_can_save(tmp_path: Path) -> None:
     assert [each.max_jobs for each in read_pools(store)] == [9]
 
 
-def test_a_changed_pool_keeps_its_jobs_and_a_paused_one_tries_again(tmp_path: Path) -> None:
+def test_a_changed_pool_keeps_its_jobs_and_forgets_its_failures(tmp_path: Path) -> None:
     old = replace(pool(tmp_path), jobs=(PoolJob(4),), next_number=5, measured="cpus=2")
     new = replace(pool(tmp_path), prefix="p-new-", max_jobs=7)
 
@@ -58,8 +58,7 @@ def test_a_changed_pool_keeps_its_jobs_and_a_paused_one_tries_again(tmp_path: Pa
     assert change(old, new) == replace(old, max_jobs=7)
     longer = replace(new, template=replace(new.template, time_s=600))
     assert change(old, longer) == replace(longer, prefix=old.prefix, jobs=old.jobs, next_number=5, first_number=5)
-    resumed = change(replace(old, failures=(Failure(PoolJob(1)),) * 3), new)
-    assert (is_paused(resumed), resumed.measured) == (False, "")
+    assert change(replace(old, failures=(Failure(PoolJob(1)),) * 3), new).failures == ()
     assert change(replace(old, mesh="original"), new) == new
 
 
