@@ -134,7 +134,25 @@ def start_pool(
     with closing(open_mesh(config.settings)) as mesh:
         pool = put_pool(mesh, replace(pool, host=host, template=replace(pool.template, key_file=key_file)))
         echo(f"pool {pool.name}  up to {pool.max_jobs} jobs of {seconds(pool.template.time_s)}, while tasks wait")
-        _await_trial(mesh, pool)
+        trial = _await_trial(mesh, pool)
+    if trial and request.is_slurm:
+        _require_startable(pool, trial)
+    if trial:
+        hint(f"job {trial} is a trial; see whether it joins: meshflow nodes")
+
+
+def _require_startable(pool: "Pool", trial: str) -> None:
+    """Most sites accept a job that can never start, also with `--test-only`. Only its reason tells."""
+    from meshflow.machines import batch
+    from meshflow.views.pools import cannot_start
+
+    with suppress(batch.BatchFailed):  # The pool reports this.
+        for job in batch.list_jobs(pool):
+            if job.name == trial and cannot_start(job.reason):
+                raise MeshflowError(
+                    f"job {trial} cannot start as it is: {job.reason}; repeat this command with another time, size or "
+                    f"partition (sinfo shows their limits); the pool waits until then, or: meshflow down {pool.name}"
+                )
 
 
 def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str) -> "Pool":
@@ -179,13 +197,14 @@ def _template(
     amounts |= {CPUS: int(texts["--slots"] or 0), GPUS: int(texts["--gpus"] or 0)}
     resources = to_text(amounts | {MEMORY: memory_bytes(texts["--memory"]) if texts["--memory"] else 0})
     own, mesh = config.settings.batch, config.settings.mesh
-    commands = (
-        batch.slurm_commands(resources, request.words) if request.is_slurm else (own.submit, own.list, own.cancel)
-    )
+    words, commands = request.words, (own.submit, own.list, own.cancel)
+    if request.is_slurm:
+        words = batch.slurm_words(resources, words, os.environ)
+        commands = batch.slurm_commands(resources, words, os.environ)
     if missing := [key for key, text in zip(("submit", "list", "cancel"), commands, strict=True) if not text.strip()]:
         keys = ", ".join(f"'batch.{key}'" for key in missing)
         raise UsageError(f"--batch needs the commands of your batch system, but the settings lack {keys}")
-    passed = {option: words for option, words in options.items() if option not in _OWN_OPTIONS}
+    passed = {option: given for option, given in options.items() if option not in _OWN_OPTIONS}
     if texts["--gpus"] == "0":
         passed["--gpus"] = options["--gpus"]
     return JobTemplate(
@@ -194,11 +213,11 @@ def _template(
         queues=queues,
         resources=resources,
         commands=commands,
-        words=request.words,
+        words=words,
         variables=batch.saved_variables(os.environ),
         setup=request.setup,
         python=python or sys.executable,
-        node_words=tuple(word for words in passed.values() for word in words),
+        node_words=tuple(word for given in passed.values() for word in given),
         path=os.environ.get("PATH", ""),
         working_folder=os.getcwd(),
         config_file=str(config.path.absolute()) if config.path else "",
@@ -240,8 +259,8 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
     return local.member.host, os.path.realpath(local.key_file)
 
 
-def _await_trial(mesh: "Mesh", saved: "Pool") -> None:
-    """Wait until the mesh knows the pool, and until its trial job is submitted if it gets one now."""
+def _await_trial(mesh: "Mesh", saved: "Pool") -> str:
+    """Wait until the mesh knows the pool, and until its trial job is submitted if it gets one now. Returns its name."""
     from meshflow.core.pools import offer_of
     from meshflow.machines.pools import read_pools
     from meshflow.protocol.pools import Phase
@@ -257,11 +276,10 @@ def _await_trial(mesh: "Mesh", saved: "Pool") -> None:
         is_known = any((each.queues, each.is_paused) == (own.queues, False) for each in offers)
         is_current = any(each.resources in (own.resources, offer_of(pool).resources) for each in offers)
         if is_known and is_current and (trials or not has_trial):
-            if has_trial:
-                hint(f"job {pool.job_name(trials[0])} is a trial; see whether it joins: meshflow nodes")
-            return
+            return pool.job_name(trials[0]) if has_trial else ""
         mesh.sleep(_POLL_S)
     hint("warning: the pool has submitted no job yet; see why: meshflow status")
+    return ""
 
 
 def stop_pools(config: "Config", names: Sequence[str], *, at_once: bool) -> dict[str, str | MeshflowError]:

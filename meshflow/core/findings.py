@@ -132,7 +132,7 @@ def is_expected(member: Member, living: Sequence[Member]) -> bool:
 def judge(sites: Sequence[Site], folders: Sequence[str] = (), uses: Sequence[Use] = ()) -> list[Finding]:
     """All findings. `folders` should be the same at all sites that run tasks."""
     found = [*_connections(sites), *_versions(sites), *_packages(sites), *_modules(sites, uses), *_clocks(sites)]
-    found += [each for site in sites for each in (*_disks(site), *_gpus(site))]
+    found += [each for site in sites for each in (*_disks(site), *_gpus(site), *_memory(site))]
     for folder in dict.fromkeys([*folders, *(use.folder for use in uses if use.folder)]):
         sharing = [site for site in sites if folder in folders_of(site, folders, uses)]
         found += _folder(folder, sharing, is_named=folder in folders)
@@ -393,6 +393,13 @@ def _space(disk: Disk, what: str, move: str) -> Iterator[Finding]:
     elif disk.free_bytes < MIN_FREE_BYTES:
         free = size_text(disk.free_bytes >> 20 << 20)
         yield Finding("disk_full", f"{what} has {free} free", f"make room for at least {size_text(MIN_FREE_BYTES)}")
+
+
+def _memory(site: Site) -> Iterator[Finding]:
+    keeps_store = site.member is not None and site.member.has_store and site.member.store.startswith("sqlite")
+    if keeps_store and site.runs_tasks and site.facts and site.facts.dies_with_tasks:
+        text = f"a task that fills the memory of {site.name} quickly ends this node too, which keeps the store"
+        yield Finding("store_dies_with_tasks", text, "keep the store on a node without tasks, or in MongoDB")
 
 
 def _gpus(site: Site) -> Iterator[Finding]:

@@ -183,6 +183,8 @@ class Node:
         self._jobs_at = now
         self.inventory.is_leaving = True
         effects = self._worker.return_all()
+        if self.lifetime is not None:
+            effects += self._worker.interrupt(max(0.0, self.lifetime.cut_at - now))
         return effects + self._propagate(self.membership.update_self(now, is_draining=True), now)
 
     @property
@@ -330,7 +332,7 @@ class Node:
             case Watched():
                 return [*self._clients.forward(message, now)]
             case AskStatus(number=number, with_demand=True):
-                return [Send(sender, replace(self._status(number, now), demand=self._runs.dispatcher.demand_lines))]
+                return [Send(sender, replace(self._status(number, now), demand=self._runs.demand))]
             case AskStatus(number=number):
                 return [Send(sender, self._status(number, now))]
             case Drain(number=number):

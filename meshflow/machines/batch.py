@@ -30,10 +30,11 @@ _NODE_MIB = 512
 _MAX_ERROR_CHARS = 600
 
 _SLURM_SUBMIT = 'sbatch --job-name="$name" --time="$time" --nodes=1 --output="$output_pattern" --open-mode=append'
+_GPU_OPTIONS = ("-G", "--gpus", "--gpus-per-node", "--gpus-per-task")
 _SLURM_RESOURCES = {
     CPUS: ('--cpus-per-task="$slots"', ("-c", "--cpus-per-task", "--cpus-per-gpu")),
     MEMORY: ('--mem="$memory_mb"M', ("--mem", "--mem-per-cpu", "--mem-per-gpu")),
-    GPUS: ('--gres=gpu:"$gpus"', ("-G", "--gres", "--gpus", "--gpus-per-node", "--gpus-per-task")),
+    GPUS: ('--gres=gpu:"$gpus"', ("--gres", *_GPU_OPTIONS)),
 }
 """The option that asks for each resource, and those with which the user does this instead."""
 
@@ -46,8 +47,8 @@ _SLURM_REFUSED = {
     "the pool would not get its jobs": ("-W", "--wait", "--test-only"),
 }
 
-_OF_JOB = re.compile(r"(SLURMD?|SRUN|SQUEUE|SCANCEL|PMIX?)_.*|(CUDA|ROCR)_VISIBLE_DEVICES")
-"""The variables of an enclosing job, and those that would hide jobs from a list."""
+_OF_JOB = re.compile(r"(SLURMD?|SRUN|SQUEUE|SCANCEL|PMIX?)_.*|(CUDA|ROCR)_VISIBLE_DEVICES|SBATCH_CLUSTERS")
+"""The variables of an enclosing job, and those that would hide jobs from a list, unless the pool has saved them."""
 _OF_POOL = ("SBATCH_ARRAY_INX", "SBATCH_WAIT", "SBATCH_SIGNAL")
 """They stand for refused options."""
 _PRIVATE = re.compile(r"MESHFLOW_(STORE|NOTIFY|REDIS|WEB)_.*")
@@ -60,7 +61,15 @@ class BatchFailed(UsageError):
     """A command of the batch system has failed, or has not ended in time."""
 
 
-def slurm_commands(resources: str, words: Sequence[str]) -> tuple[str, str, str]:
+def slurm_words(resources: str, words: Sequence[str], environ: Mapping[str, str]) -> tuple[str, ...]:
+    """The user's words for `sbatch`. If they ask for other generic resources, GPUs are added, since one list counts."""
+    gres, gpus = _value_of(("--gres",), words) or environ.get("SBATCH_GRES"), amounts_of(resources).get(GPUS)
+    if not (gres and gpus) or _value_of(_GPU_OPTIONS, words) is not None or re.search(r"\bgpu\b(?!-)", gres):
+        return tuple(words)
+    return (*words, f"--gres={gres},gpu:{gpus}")
+
+
+def slurm_commands(resources: str, words: Sequence[str], environ: Mapping[str, str]) -> tuple[str, str, str]:
     """The commands for jobs with these resources, and these further words for `sbatch`.
 
     Raises:
@@ -74,14 +83,19 @@ def slurm_commands(resources: str, words: Sequence[str]) -> tuple[str, str, str]
     asked = [
         ours for name, (ours, own) in _SLURM_RESOURCES.items() if name in amounts and _value_of(own, words) is None
     ]
-    cluster = f" --clusters={shlex.quote(name)}" if (name := _value_of(("-M", "--clusters"), words)) else ""
-    listing = f"squeue --all --noheader --user=\"$(id -u)\" --format='%i %j %T %r'{cluster}"
-    return " ".join([_SLURM_SUBMIT, *asked]), listing, f"scancel{cluster}"
+    names = _value_of(("-M", "--clusters", "--cluster"), words)
+    names = names or environ.get("SBATCH_CLUSTERS") or environ.get("SLURM_CLUSTERS", "")
+    submit, user = " ".join([_SLURM_SUBMIT, *asked]), '--user="$(id -u)"'
+    cluster = f" --clusters={shlex.quote(names)}" if names else ""
+    if "," in names or names == "all":  # Each of them may have a job with the same number, so names serve as ids.
+        cancel = f'for name in "$@"; do scancel {user}{cluster} --name="$name" || exit; done'
+        return submit, f"squeue --all --noheader {user} --format='%j %j %T %r'{cluster}", cancel
+    return submit, f"squeue --all --noheader {user} --format='%i %j %T %r'{cluster}", f"scancel{cluster}"
 
 
 def _value_of(options: Sequence[str], words: Sequence[str]) -> str | None:
-    """The value of the first of the words that is one of these options; None: there is none."""
-    for word, following in zip(words, (*words[1:], ""), strict=False):
+    """The value of the last of the words that is one of these options; None: there is none."""
+    for word, following in reversed([*zip(words, (*words[1:], ""), strict=False)]):
         name, value = word.partition("=")[::2] if word.startswith("--") else (word[:2], word[2:])
         if name in options:
             return value or following

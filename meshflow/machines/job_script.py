@@ -31,6 +31,7 @@ _SCRIPT = """\
 exec >>{output} 2>&1
 cd {working_folder} || cd || exit
 export PATH={path}:"$PATH"
+{paths}{srun}
 {setup}
 # The first word is where to listen, and the second has the nodes to join. The file goes with the pool.
 read -r bind join <{addresses} || exit
@@ -38,15 +39,28 @@ read -r bind join <{addresses} || exit
 # The home folder is shared, so the node gets its own folders. Settings for the login host do not apply here.
 own=$(mktemp -d || mktemp -d -p /tmp) || exit
 trap 'rm -rf "$own"' EXIT
-trap : TERM
 export MESHFLOW_RUNTIME_DIR="$own/run" MESHFLOW_STATE_DIR="$own/state"{config}
 export MESHFLOW_MESH__JOIN="$join" MESHFLOW_MESH__CONNECT='' MESHFLOW_MESH__ADVERTISE='' MESHFLOW_STORE__URL=''
 export MESHFLOW_NODE__SLOTS=0 MESHFLOW_NODE__MEMORY='' MESHFLOW_NODE__OFFERS='' MESHFLOW_REDIS__PORT=0
 
 {node} \\
     --bind "$bind" --lifetime "$(({time_s} > SECONDS ? {time_s} - SECONDS : 1))s" \\
-    {options}
+    {options} &
+{await_node}
 """
+
+AWAIT_NODE = """\
+node=$!
+# Most batch systems signal only this shell. Others signal the node too, which a second SIGTERM would end at once.
+trap "kill -HUP $node" TERM INT
+while kill -0 "$node" 2>/dev/null; do wait "$node"; done
+wait "$node\""""
+"""For bash, after it has started a node in the background. It ends with the exit code of the node."""
+
+SHARE_JOB = "export SLURM_OVERLAP=1; unset SLURM_EXPORT_ENV  # Tasks may call srun side by side, with their variables."
+
+_PATHS = ("PYTHONPATH", "LD_LIBRARY_PATH")
+"""A job would inherit them, but many sites set `SBATCH_EXPORT=NONE`."""
 
 
 def job_script(pool: Pool, name: str) -> str:
@@ -63,6 +77,9 @@ def job_script(pool: Pool, name: str) -> str:
         output=quote(str(output_path(pool, name))),
         working_folder=quote(template.working_folder),
         path=quote(":".join(filter(None, (os.path.dirname(template.python), template.path))) or os.defpath),
+        paths="".join(_prepend(name, path) for name in _PATHS if (path := template.variables.get(name))),
+        srun=SHARE_JOB,
+        await_node=AWAIT_NODE,
         setup=setup if template.setup else "",
         addresses=quote(os.path.join(pool.folder, ADDRESSES_FILE)),
         config=f" MESHFLOW_CONFIG={quote(template.config_file)}" if template.config_file else "",
@@ -70,6 +87,11 @@ def job_script(pool: Pool, name: str) -> str:
         time_s=template.time_s,
         options=shlex.join([*options, *template.node_words]),
     )
+
+
+def _prepend(name: str, path: str) -> str:
+    quoted = shlex.quote(path)
+    return f'[[ :${name}: == *:{quoted}:* ]] || export {name}={quoted}"${{{name}:+:${name}}}"\n'
 
 
 def addresses_line(submitter: Member, living: Sequence[Member]) -> str:

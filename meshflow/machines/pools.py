@@ -125,9 +125,9 @@ class PoolCloser:
             BatchFailed: the pool is still there.
         """
         _remove_folder(pool)
-        draining = [] if self._at_once else self._drain(pool)
+        draining = self._drain(pool)  # Also if they are cancelled, so that `wait` knows that they will leave.
         jobs = [job for job in (batch.list_jobs(pool) if pool.jobs else ()) if pool.number_of(job.name) is not None]
-        batch.cancel(pool, [job.id for job in jobs if job.name not in draining])
+        batch.cancel(pool, [job.id for job in jobs if self._at_once or job.name not in draining])
         self._store.perform([RemoveRun(_id_of(pool.name))])
 
     def wait(self, notify: Callable[[str], None]) -> None:
@@ -135,8 +135,9 @@ class PoolCloser:
         is_announced = False
         with suppress(NoMesh):
             while self._mesh is not None and (left := [each for pool in self._closed for each in self._nodes(pool)]):
-                if not is_announced and not self._at_once and (count := sum(len(each.running) for each in left)):
-                    notify(f"waiting for running tasks in batch jobs ({count}); after Ctrl-C, they go on")
+                if not is_announced and (count := sum(len(each.running) for each in left)):
+                    fate = "the batch system is ending them" if self._at_once else "after Ctrl-C, they go on"
+                    notify(f"waiting for running tasks in batch jobs ({count}); {fate}")
                     is_announced = True
                 if not any(each.member.is_draining for each in left):
                     return

@@ -191,6 +191,8 @@ class Dag:
                 always=task.runs_always,
                 needs=task.job_needs[:],
                 needs_code=_needs_code(task) if task.job_need_functions else "",
+                row_count=task._count_rows(),
+                resumes=task._job_resumes,
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)

@@ -43,6 +43,19 @@ def validate_options(task_name: str, *given: Any) -> JobOptions:
     return options
 
 
+def validate_resumes(task_name: str, resumes: int, *, at_most_once: bool) -> int:
+    """The option `resumes`. It is not among the `JobOptions`, whose fields are fixed by the pickles in stores.
+
+    Raises:
+        UsageError: as `validate_options`.
+    """
+    if not _is_count(resumes) or resumes < 0:
+        raise UsageError(f"task {task_name!r}: resumes is {resumes!r:.80}, but must be a whole number, 0 or more")
+    if at_most_once:
+        raise UsageError(f"task {task_name!r} has at_most_once, which allows one attempt, and {resumes=}; choose one")
+    return resumes
+
+
 class JobOption:
     """Reads the option with this name from a task's `job_options`.
 

@@ -14,7 +14,7 @@ from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnAc
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
-from meshflow.models.job_options import JobOption, JobOptions, validate_options
+from meshflow.models.job_options import JobOption, JobOptions, validate_options, validate_resumes
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
@@ -60,7 +60,7 @@ _NOT_FINGERPRINTED = frozenset(
         *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
         *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
     )
-) | {"_job_needs", "_job_need_functions", "_job_environment"}
+) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes"}
 
 
 class JobHandle(Protocol):
@@ -112,6 +112,7 @@ class BaseTask:
     _runs_always = False
     _skips_failed = False
     _job_options = JobOptions()
+    _job_resumes = 0
     _job_needs = ""
     _job_environment = ""
     _job_role = "function"
@@ -140,6 +141,7 @@ class BaseTask:
         persist: bool = False,
         always: bool = False,
         skip_failed: bool = False,
+        resumes: int = 0,
         **resources: Unpack[NeedOptions],
     ) -> None:
         """Describe the task. All options except the name have a default.
@@ -162,6 +164,8 @@ class BaseTask:
                 made it, and if this node dies, the task may run again.
             always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
             skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
+            resumes: for a task that keeps its own checkpoints: how often it may get SIGTERM before the end of a batch
+                job, and start again in another one.
             **resources: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`, see `NeedOptions`.
 
         Raises:
@@ -185,6 +189,8 @@ class BaseTask:
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
+        if resumes != 0:
+            self._job_resumes = validate_resumes(name, resumes, at_most_once=at_most_once)
         if resources:
             self._set_job_needs(name, timeout, resources)
         if always:
@@ -215,6 +221,10 @@ class BaseTask:
     def follows(self) -> tuple[str, ...]:
         """For a mapped task: those of `splits` of which each instance only gets one element."""
         return ()
+
+    def _count_rows(self) -> int:
+        """For a mapped task: the number of its instances, if this is known before it runs; else 0."""
+        return 0
 
     @property
     def returns_result(self) -> bool:

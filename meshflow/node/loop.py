@@ -177,13 +177,12 @@ class NodeLoop:
         if share.update(self._now()):
             self._perform(self.node.set_capacity(share.capacity, self._now()))
         self._limit_shelf()
-        if share.capacity.memory_bytes and self._supervisor.is_busy:
+        if share.capacity.memory_bytes and (self._supervisor.is_busy or share.dies_with_tasks):
             # Without a limit of the user, a task that is alone may take all that the kernel gives it.
-            check = partial(
-                self._supervisor.check_memory, share.capacity.memory_bytes, spares_last=not share.has_own_limit
-            )
-            check()
-            self._loop.call_later(_POLL_S / 2, check)
+            spares_last = not (share.has_own_limit or share.dies_with_tasks)
+            check = partial(self._supervisor.check_memory, share.capacity.memory_bytes, spares_last=spares_last)
+            for part in range(count := 20 if share.dies_with_tasks else 2):
+                self._loop.call_later(_POLL_S * part / count, check)
 
     def _limit_shelf(self) -> None:
         booked_bytes = self.node.bookings.memory_bytes

@@ -429,7 +429,7 @@ async def _stay_registered(
 
 
 async def _until_stopped(shell: NodeLoop, locator: StoreLocator, options: NodeOptions) -> int:
-    loop, forced = asyncio.get_running_loop(), asyncio.Event()
+    loop, forced, has_hung_up = asyncio.get_running_loop(), asyncio.Event(), False
 
     async def drained() -> None:
         await shell.stopped.wait()
@@ -439,6 +439,10 @@ async def _until_stopped(shell: NodeLoop, locator: StoreLocator, options: NodeOp
         await locator.hand_over(shell.node)
 
     def stop() -> None:
+        nonlocal has_hung_up
+        if has_hung_up and shell.node.lifetime is not None:  # The shell of its job has passed on this very signal.
+            has_hung_up = False
+            return
         if shell.node.is_draining:
             forced.set()
             return
@@ -451,8 +455,10 @@ async def _until_stopped(shell: NodeLoop, locator: StoreLocator, options: NodeOp
                 print(text, file=sys.stderr)
 
     def hang_up() -> None:
+        nonlocal has_hung_up
         if not shell.node.is_draining:  # A closed terminal may send this twice, although the user is not in a hurry.
             stop()
+            has_hung_up = True
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop)

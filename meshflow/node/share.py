@@ -23,7 +23,7 @@ from meshflow.core.worker.bookings import Capacity
 from meshflow.errors import UsageError
 from meshflow.protocol.resources import MAX_AMOUNT, size_text
 from meshflow.protocol.structs import Struct, replace
-from meshflow.system import control_groups, host_resources
+from meshflow.system import control_groups, host_resources, out_of_memory
 from meshflow.system.process_tree import age_s
 
 _PREFIX = ".taken-"
@@ -75,7 +75,9 @@ class Share:
         self._options, self._node, self._folder = options, node, folder
         self._allocation = host_resources.allocation()
         self._limit_bytes = host_resources.memory_bytes()
-        self._devices = [] if options.gpus == 0 else host_resources.devices()
+        self._devices = [] if options.gpus == 0 else host_resources.devices(are_wanted=bool(options.gpus))
+        self.dies_with_tasks = out_of_memory.kills_all()
+        """Whether the kernel kills the node too if a task runs out of memory."""
         self._file: IO[str] | None = None
         self._take_at = now
         """When this node looks again for what has become free; never if it has all."""

@@ -73,6 +73,10 @@ class TaskSpec(NamedTuple):
     """For a mapped task: whether the run, and its successors, go on without the instances that have failed."""
     always: bool = False
     """Whether it runs however its parents have ended, also if the run is stopping."""
+    row_count: int = 0
+    """For a mapped task: the length of its lists, for pools. 0: it was not known at the submission."""
+    resumes: int = 0
+    """How often it may go on from its own checkpoint, after a guest has interrupted it."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

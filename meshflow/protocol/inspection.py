@@ -97,6 +97,8 @@ class Facts(Struct):
     """Where it listens; empty: it was not asked to, or has only loopback."""
     has_address: bool = True
     """Whether `AskFacts.address` is one of this host."""
+    dies_with_tasks: bool = False
+    """Whether the kernel kills all processes here if one runs out of memory."""
 
 
 class Target(Struct):

@@ -43,6 +43,7 @@ class FlatJob(Struct, tag=45):
     max_inline_bytes: int = 0
     code_data: bytes = b""
     refused_grade: int = 0
+    is_resumable: bool = False
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -66,7 +67,7 @@ def flatten(job: Job) -> FlatJob:
 def job_row(job: Job) -> tuple[Any, ...]:
     """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    return row if any(row[-3:]) else row[:-3] if job.needs else row[:-4]
+    return row if any(row[-4:]) else row[:-4] if job.needs else row[:-5]
 
 
 def unflatten(flat: FlatJob) -> Job:

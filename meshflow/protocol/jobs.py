@@ -43,6 +43,8 @@ class _Job(Struct, kw_only=True, tag_field="kind"):
     """What its node has booked for it (`resources.py`); empty: one slot. Packs, chains and leases have none."""
     refused_grade: int = 0
     """The node returns the job if its fit has at least this grade (`software.py`); 0: it runs the job anyway."""
+    is_resumable: bool = False
+    """Whether a guest ends it as soon as it drains, so that it has time for a checkpoint."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:

@@ -227,6 +227,8 @@ class TaskEnded(Struct, tag=62):
     needs: str = ""
     """With `rows`: a line for each, with what its functions say that it needs. With `retry`: the attempt has run out of
     memory, or a guest has cut it (LOST), and the next one needs this. Empty: nothing changes."""
+    is_interrupted: bool = False
+    """With `retry`: whether it counts towards the `resumes` of its task, and not as a loss."""
 
 
 class PackStarted(Struct, tag=74):

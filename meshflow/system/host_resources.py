@@ -4,7 +4,7 @@ the folder with `proc` and `sys`."""
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import NamedTuple
 
 from meshflow.system import control_groups
@@ -12,6 +12,13 @@ from meshflow.system import control_groups
 DEVICE_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
+
+_JOB_CPUS = {
+    "SLURM_JOB_ID": ("SLURM_CPUS_PER_TASK", "SLURM_CPUS_ON_NODE"),
+    "PBS_JOBID": ("NCPUS", "PBS_NUM_PPN"),
+    "LSB_JOBID": ("LSB_DJOB_NUMPROC",),
+}
+"""For each batch system: the variable of its jobs, and those that tell their cores."""
 
 _MIB = 1024 * 1024
 
@@ -41,6 +48,11 @@ def memory_bytes(environ: Mapping[str, str] = os.environ, root: str = "/") -> in
     return min(limit_bytes, (_number(environ, "SLURM_MEM_PER_NODE") or per_cpu) * _MIB or limit_bytes)
 
 
+def is_in_job(environ: Container[str] = os.environ) -> bool:
+    """Whether these are the variables of a batch job."""
+    return any(name in environ for name in _JOB_CPUS)
+
+
 def end_time(environ: Mapping[str, str] = os.environ) -> float:
     """The wall clock time at which the batch job is ended; infinity: there is none."""
     return _number(environ, "SLURM_JOB_END_TIME") or math.inf
@@ -56,8 +68,9 @@ def device_variable(environ: Mapping[str, str] = os.environ) -> str:
     return next((name for name in DEVICE_VARIABLES if name in environ), DEVICE_VARIABLES[0])
 
 
-def devices(environ: Mapping[str, str] = os.environ) -> list[Device]:
-    """The GPUs in the variable, or else those of the host."""
+def devices(environ: Mapping[str, str] = os.environ, *, are_wanted: bool = False) -> list[Device]:
+    """The GPUs in the variable, or else those of the host. In a batch job, these belong to others, unless some
+    `are_wanted`."""
     if (listed := environ.get(device_variable(environ))) is not None:
         names = dict.fromkeys("".join(listed.split()).split(","))
         return [Device(name, name) for name in names if name not in ("", "-1", "NoDevFiles", "none", "void")]
@@ -65,18 +78,21 @@ def devices(environ: Mapping[str, str] = os.environ) -> list[Device]:
     import subprocess
 
     program = shutil.which("nvidia-smi", path=environ.get("PATH"))
-    if program is None:
+    if program is None or (is_in_job(environ) and not are_wanted):
         return []
     try:
         ended = subprocess.run([program, "-L"], stdin=subprocess.DEVNULL, capture_output=True, timeout=_LIST_S)
     except (OSError, subprocess.TimeoutExpired):
         return []
-    found = re.findall(r"^GPU (\d+):.*\(UUID: ([\w-]+)\)", ended.stdout.decode(errors="replace"), re.MULTILINE)
-    return [Device(name, number) for number, name in found]
+    # A card that is divided is followed by the lines of its MIG instances, and only these can be used.
+    lines = r"(?m)^(?:GPU (\d+):| +MIG ).*\(UUID: ([\w/-]+)\)(?=(\s+MIG )?)"
+    found = re.findall(lines, ended.stdout.decode(errors="replace"))
+    return [Device(name, number) for number, name, is_divided in found if not (number and is_divided)]
 
 
 def _job_cpus(environ: Mapping[str, str]) -> int:
-    return _number(environ, "SLURM_CPUS_PER_TASK") or _number(environ, "SLURM_CPUS_ON_NODE")
+    names = next((names for job, names in _JOB_CPUS.items() if job in environ), _JOB_CPUS["SLURM_JOB_ID"])
+    return next(filter(None, (_number(environ, name) for name in names)), 0)
 
 
 def _number(environ: Mapping[str, str], name: str) -> int:

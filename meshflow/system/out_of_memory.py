@@ -32,6 +32,11 @@ class OomKills:
         return True
 
 
+def kills_all(root: str = "/") -> bool:
+    """Whether the kernel kills this process together with any victim of its group, as Kubernetes has it do."""
+    return any(read(folder, "memory.oom.group") == "1" for folder in groups(root))
+
+
 def is_short(root: str = "/") -> bool:
     """Whether the host, or a control group of this process, has little memory left. Cached files count as free."""
     host = read_numbers(root, "proc/meminfo")

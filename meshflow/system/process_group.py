@@ -53,6 +53,10 @@ _SAME_IDENTITY = Identity()
 
 _log = logging.getLogger(__name__)
 
+awaits_checkpoints = False
+"""Whether commands may take their time after SIGTERM to this process. Its node sends them the signal too, and SIGKILL
+when the time is over."""
+
 
 class TimeLimitReached(WorkflowError):
     """A command took longer than its limit."""
@@ -157,10 +161,11 @@ class ProcessGroup:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        is_terminated = kind is not None and not issubclass(kind, Exception)
         try:
             if self.pid and not self._is_over:
-                self._end()
+                self._end(is_saving=awaits_checkpoints and is_terminated)
         finally:
             while self._handlers:
                 os.close(self._handlers.popitem()[0])
@@ -327,13 +332,14 @@ class ProcessGroup:
         self._is_empty = True
         self._close(fileno)
 
-    def _end(self) -> None:
-        self._is_ending = True
+    def _end(self, *, is_saving: bool) -> None:
+        self._is_ending = not is_saving
         self._input = self._input[:0]
         self._watch(self._lifeline, self._note_empty)
-        self._signal(signal.SIGTERM)
+        if not is_saving:  # A second signal might interrupt it.
+            self._signal(signal.SIGTERM)
         try:
-            self._serve(lambda: self._has_exited and self._is_empty, self._grace_s)
+            self._serve(lambda: self._has_exited and self._is_empty, math.inf if is_saving else self._grace_s)
         finally:
             self._signal(signal.SIGKILL)
         # Not for ever: a process stuck in the kernel (a dead network disk) dies only when that answers.

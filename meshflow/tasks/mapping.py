@@ -54,6 +54,9 @@ class Mappable(WiredTask):
         inside = inside_lists(self._lists if self._splits else ())
         return tuple(parent for parent in self._splits or () if parent not in inside)
 
+    def _count_rows(self) -> int:
+        return next((len(each) for each in self._lists if isinstance(each, _LIST_TYPES)), 0)
+
     @property
     def row(self) -> tuple[Any, ...]:
         """The elements that this instance gets."""

@@ -38,6 +38,7 @@ class TaskOptions(NeedOptions, total=False):
     persist: bool
     always: bool
     skip_failed: bool
+    resumes: int
 
 
 class StepOptions(TaskOptions, total=False):

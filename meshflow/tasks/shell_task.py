@@ -29,6 +29,9 @@ INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and
 no secrets. They always get those for their threads and devices too."""
 
+_OF_SRUN = ("SLURM_OVERLAP", "SLURM_JOB_ID", "SLURM_CONF", "SLURM_CONF_SERVER")
+"""With these, `srun` stays in a job that has set the first. With more, `mpirun` would see room for one process."""
+
 
 class ShellTask(CommandStep):
     """Runs commands one after the other until one fails.
@@ -100,7 +103,7 @@ class ShellTask(CommandStep):
             observer.record_variable(name)
         activated = _variables_of_node((ACTIVATED,)).get(ACTIVATED, "").split()
         names = (*THREAD_VARIABLES, *pinned_variables, *INHERITED, *activated, *self._inherit)
-        env = _variables_of_node(names) | self._env
+        env = _variables_of_node((*names, *_OF_SRUN) if _variables_of_node(_OF_SRUN[:1]) else names) | self._env
         cwd = staged or self._cwd
         return nullcontext(partial(self._execute, None if cwd is None else os.fspath(cwd), env, stop))
 

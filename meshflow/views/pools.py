@@ -3,7 +3,15 @@
 import re
 from collections.abc import Sequence
 
-from meshflow.core.pools import MAX_FAILURES, is_failing, is_paused, is_suspended, offer_of, submitter_of, was_not_launched
+from meshflow.core.pools import (
+    MAX_FAILURES,
+    is_failing,
+    is_paused,
+    is_suspended,
+    offer_of,
+    submitter_of,
+    was_not_launched,
+)
 from meshflow.protocol.member import Status
 from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import MAX_AMOUNT, amounts_of, to_text
@@ -71,6 +79,11 @@ def _job_report(pool: Pool, job: PoolJob, up: set[str]) -> JobReport:
     return JobReport(name, job.id, "unconfirmed" if job.phase is Phase.UNCONFIRMED else "ending", "")
 
 
+def cannot_start(reason: str) -> bool:
+    """Whether a job that is pending for this reason stays so."""
+    return _NEVER.match(reason) is not None
+
+
 def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
     """The problems of these pools."""
     found = []
@@ -85,7 +98,7 @@ def pool_problems(reports: Sequence[PoolReport]) -> list[Problem]:
         elif is_failing(pool) or (pool.failures and not pool.measured):
             text = f"{subject} tries another job; {_failure_text(pool, pool.failures[-1])}"
             found.append(Problem("pool_job_failed", text, "", _output(pool)))
-        if stuck := [job for job in report.jobs if _NEVER.match(job.reason)]:
+        if stuck := [job for job in report.jobs if cannot_start(job.reason)]:
             text = f"job {stuck[0].name} of {subject} cannot start as it is: {stuck[0].reason}"
             found.append(Problem("pool_job_stuck", text, "repeat its meshflow up with another time, size or partition"))
         if held := [job for job in report.jobs if "held" in job.reason.lower()]:

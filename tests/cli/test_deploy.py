@@ -1,6 +1,7 @@
 """The texts of `meshflow deploy`. `tests/system/test_deploy_*.py` run them."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,10 +11,12 @@ import yaml
 
 from meshflow.machines.deploy.kubernetes import USER_ID
 from meshflow.machines.deploy.launch import Launch
+from meshflow.machines.deploy.slurm import script
 from meshflow.machines.deploy.systemd import unit
 from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import make_key
 from tests.cli.conftest import Run
+from tests.patience import PATIENCE_S
 from tests.skips import needs_program
 from tests.source_tree import ROOT
 
@@ -108,6 +111,8 @@ def test_manifest_passes_options_on_and_asks_for_what_they_need(run: Run) -> Non
     assert container["args"] == ["--slots=2", f"--queues={ODD.replace('$', '$$')}", "--memory=9GB", "--gpus=1"]
     assert container["resources"] == {"requests": {"cpu": "2"}, "limits": {"memory": "10240Mi", "nvidia.com/gpu": "1"}}
     assert pod["spec"]["volumes"][0]["secret"] == {"secretName": "k", "defaultMode": 0o440}
+    assert {"name": "shm", "mountPath": "/dev/shm"} in container["volumeMounts"]
+    assert {"name": "shm", "emptyDir": {"medium": "Memory"}} in pod["spec"]["volumes"]
 
 
 def test_pods_run_as_the_user_of_the_image() -> None:
@@ -118,6 +123,29 @@ def test_job_asks_for_what_its_nodes_offer(run: Run) -> None:
     text = printed(run, "slurm", "--nodes", "3", "--time", "8h", "-s", "32", "--memory", "1GB", "--gpus", "2")
     directives = {line.removeprefix("#SBATCH ") for line in text.splitlines()}
     assert {"--nodes=3", "--time=480", "--cpus-per-task=32", "--mem=1536M", "--gres=gpu:2"} <= directives
+
+
+def test_job_outlives_a_failed_squeue_and_its_tasks_are_no_ranks(run: Run, tmp_path: Path) -> None:
+    """Slurm and the nodes are stood in for. The guest says what it has got, and the command waits for that."""
+    (programs := tmp_path / "bin").mkdir()
+    os.mkfifo(said := tmp_path / "said")
+    for name, text in {
+        "squeue": "exit 1",
+        "srun": 'while [ "$1" != bash ]; do shift; done; SLURM_PROCID=1 SLURM_STEP_ID=0 PMI_RANK=1 exec "$@"',
+        "python": f"""case $* in
+            *--lifetime*) echo "$*" $(env | grep -E '^(SLURM_|PMI)' | sort) >{said}; exec cat ;;
+            *--until-eof*) echo node tcp://a:1; exec cat ;; esac""",
+    }.items():
+        (programs / name).write_text(f"#!/bin/sh\n{text}\n")
+        (programs / name).chmod(0o755)
+    text = script(Launch((), str(programs / "python"), ()), tmp_path, "", 1, 3600, ["cat", str(said)])
+    variables = {"SLURM_JOB_ID": "7", "SLURM_JOB_NAME": "m", "SLURM_JOB_NUM_NODES": "2", "SLURM_NTASKS": "2"}
+    done = subprocess.run(
+        ["bash", "-c", text], env=variables | {"PATH": os.defpath}, capture_output=True, text=True, timeout=PATIENCE_S
+    )
+    assert done.returncode == 0, done.stderr
+    assert re.search(r"--lifetime=3\d\d\ds ", done.stdout)
+    assert done.stdout.endswith("--name= SLURM_JOB_ID=7 SLURM_JOB_NAME=m SLURM_JOB_NUM_NODES=2 SLURM_OVERLAP=1\n")
 
 
 @pytest.mark.slow

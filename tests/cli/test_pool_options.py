@@ -8,9 +8,9 @@ from click.testing import CliRunner, Result
 from meshflow.cli.app import cli
 
 
-def up(tmp_path: Path, line: str) -> Result:
+def up(tmp_path: Path, line: str, **variables: str) -> Result:
     folders = {name: str(tmp_path / "own") for name in ("MESHFLOW_STATE_DIR", "MESHFLOW_RUNTIME_DIR", "PATH")}
-    result = CliRunner().invoke(cli, ["up", *line.split()], env=folders)
+    result = CliRunner().invoke(cli, ["up", *line.split()], env=folders | variables)
     assert not (tmp_path / "own").exists()
     return result
 
@@ -50,7 +50,7 @@ def test_wrong_options_are_refused(tmp_path: Path, line: str, text: str) -> None
 def test_a_dry_run_prints_the_script_and_asks_only_for_what_the_user_has_not(tmp_path: Path) -> None:
     result = up(tmp_path, "--slurm 2 --time 36h --slots 32 --memory 120GB --gpus 4 --idle 1m --dry-run -- -G a100:4")
     assert result.stdout.startswith("#!/bin/bash")
-    assert result.stdout.endswith(f"--idle 60s --queues task,task@slurm --slots 32 --memory {120 << 30} --gpus 4\n")
+    assert f"--idle 60s --queues task,task@slurm --slots 32 --memory {120 << 30} --gpus 4 &\n" in result.stdout
     assert " --time=36:00:00 " in result.stderr
     assert result.stderr.endswith(" --cpus-per-task=32 --mem=123392M -G a100:4\n")
 
@@ -61,3 +61,20 @@ def test_a_dry_run_prints_the_script_and_asks_only_for_what_the_user_has_not(tmp
 )
 def test_the_time_may_have_a_form_of_slurm(tmp_path: Path, typed: str, passed: str) -> None:
     assert f" --time={passed} " in up(tmp_path, f"--slurm 2 --time {typed} --dry-run").stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "last"),
+    [
+        ("", {}, "--gres=gpu:2"),
+        ("--gres=lscratch:10", {}, "--gres=lscratch:10,gpu:2"),
+        ("--gres gpu_mem:10", {}, "--gres=gpu_mem:10,gpu:2"),
+        ("", {"SBATCH_GRES": "tmp:1"}, "--gres=tmp:1,gpu:2"),
+        ("--gres=tmp:1,gpu:a100:2", {}, "--gres=tmp:1,gpu:a100:2"),
+        ("--gres=tmp:1 -G2", {}, "-G2"),
+    ],
+)
+def test_gpus_join_the_other_generic_resources(
+    tmp_path: Path, words: str, variables: dict[str, str], last: str
+) -> None:
+    assert up(tmp_path, f"--slurm 2 --time 1h --gpus 2 --dry-run -- {words}", **variables).stderr.split()[-1] == last

@@ -157,7 +157,8 @@ def test_a_task_counts_for_the_oldest_pool_with_room() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble", [{"starts": "pending"}, {"starts": "running"}, {"starts": "crashing"}, {"starts": "idle"}, {"error": "refuses"}]
+    "trouble",
+    [{"starts": "pending"}, {"starts": "running"}, {"starts": "crashing"}, {"starts": "idle"}, {"error": "refuses"}],
 )
 def test_a_pool_whose_jobs_do_not_come_leaves_the_tasks_to_the_next(trouble: dict[str, str]) -> None:
     def wanted() -> dict[str, int]:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.system.out_of_memory import OomKills, describe, is_short
+from meshflow.system.out_of_memory import OomKills, describe, is_short, kills_all
 
 
 def write(root: Path, name: str, text: str) -> None:
@@ -55,3 +55,10 @@ def test_memory_shortage_is_detected_on_host_or_cgroup_ignoring_file_cache(tmp_p
     assert not is_short(str(tmp_path))
     write(tmp_path, "sys/fs/cgroup/lab/memory.stat", "anon 500\nfile 490\nshmem 450\n")
     assert is_short(str(tmp_path))
+
+
+@pytest.mark.parametrize("setting", ["0", "1"])
+def test_a_group_may_be_killed_as_a_whole(tmp_path: Path, setting: str) -> None:
+    write(tmp_path, "proc/self/cgroup", "0::/job/task\n")
+    write(tmp_path, "sys/fs/cgroup/job/memory.oom.group", f"{setting}\n")
+    assert kills_all(str(tmp_path)) == (setting == "1")

@@ -1,6 +1,7 @@
 """Pools in a store, and the commands and scripts of their jobs."""
 
 import os
+import re
 import socket
 import subprocess
 from contextlib import closing
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from meshflow.core.pools import Listed
 from meshflow.core.upkeep.cleaner import Rule
@@ -114,10 +116,74 @@ def test_jobs_inherit_neither_an_enclosing_job_nor_passwords(tmp_path: Path) -> 
         "CUDA_VISIBLE_DEVICES",
         "TMPDIR",
         "SBATCH_WAIT",
+        "SBATCH_CLUSTERS",
         "MESHFLOW_STORE__URL",
     ]
     own = pool(tmp_path, variables={"PATH": "new", "SBATCH_ARRAY_INX": "1-3"})
     assert batch.environment_of(own, kept | dict.fromkeys(others, "1")) == kept | {"PATH": "new"}
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "cancelled"),
+    [
+        ((), {}, "7"),
+        ((), {"SBATCH_CLUSTERS": "b"}, "--clusters=b 7"),
+        (("-Ma", "--cluster", "c"), {"SBATCH_CLUSTERS": "b"}, "--clusters=c 7"),
+        (("-M", "a,b"), {}, f"--user={os.getuid()} --clusters=a,b --name=p-abc-1"),
+    ],
+)
+def test_a_job_is_cancelled_only_on_the_cluster_that_has_it(
+    tmp_path: Path, words: tuple[str, ...], variables: dict[str, str], cancelled: str
+) -> None:
+    for name, text in {
+        "squeue": "case $* in *%i*) echo 7 p-abc-1 ;; *) echo p-abc-1 p-abc-1 ;; esac",
+        "scancel": 'echo "$@" >cancelled',
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    commands = batch.slurm_commands("", words, variables)
+    own = pool(tmp_path, commands=commands, variables={"PATH": f"{tmp_path}:{os.defpath}"})
+    batch.cancel(own, [job.id for job in batch.list_jobs(own)])
+    assert (tmp_path / "cancelled").read_text().strip() == cancelled
+    assert re.findall(r"--clusters=\S+", commands[1]) == re.findall(r"--clusters=\S+", cancelled)
+
+
+@pytest.mark.parametrize(
+    ("number", "resources", "asked"),
+    [
+        (0, "", "-l select=1:ncpus=1 "),
+        (0, "cpus=4 memory=1048576 gpus=2", "-l select=1:ncpus=4:mem=513mb:ngpus=2 "),
+        (1, "", "-n 1 -R span[hosts=1] -o"),
+        (1, "cpus=4 memory=1048576 gpus=2", "-n 4 -R span[hosts=1] -R rusage[mem=513MB] -gpu num=2 -o"),
+    ],
+)
+def test_the_settings_for_pbs_and_lsf_ask_for_all_that_the_node_offers(
+    tmp_path: Path, number: int, resources: str, asked: str
+) -> None:
+    page = (Path(__file__).parents[2] / "docs/clusters.md").read_text()
+    settings = yaml.safe_load(re.findall(r"(?s)```yaml\n(.*?)```", page)[number])["batch"]
+    programs = dict.fromkeys(("qsub", "bsub"), 'echo "$@" >asked')
+    for name, text in (programs | {"qselect": "", "bjobs": "echo No unfinished job found >&2; exit 255"}).items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    commands, variables = (settings["submit"], settings["list"], ""), {"PATH": f"{tmp_path}:{os.defpath}"}
+    own = pool(tmp_path, commands=commands, resources=resources, variables=variables)
+    batch.submit(own, "p-abc-1", "")
+    assert asked in (tmp_path / "asked").read_text()
+    assert batch.list_jobs(own) == []
+
+
+@pytest.mark.parametrize(
+    ("inherited", "expected"), [({}, ODD), ({"PYTHONPATH": ODD}, ODD), ({"PYTHONPATH": "b"}, f"{ODD}:b")]
+)
+def test_the_script_has_the_paths_that_a_job_may_not_inherit(
+    tmp_path: Path, inherited: dict[str, str], expected: str
+) -> None:
+    variables = {"PYTHONPATH": ODD, "LD_LIBRARY_PATH": "/lib"}
+    own = pool(tmp_path, python="false", variables=variables, setup="printenv PYTHONPATH LD_LIBRARY_PATH")
+    write_addresses(own, "0.0.0.0 tcp://192.0.2.1:1\n")
+    done = subprocess.run(["bash"], input=job_script(own, "p-abc-1"), text=True, env=inherited | {"PATH": os.defpath})
+    assert (done.returncode, last_output(own, "p-abc-1")) == (1, (expected, "/lib"))
 
 
 def test_jobs_get_all_addresses_of_the_nodes() -> None:

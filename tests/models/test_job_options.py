@@ -68,3 +68,9 @@ def test_job_options_are_readable_as_attributes() -> None:
     assert BaseTask("t", at_most_once=True).at_most_once is True
     assert BaseTask("t", persist=True).persist is True
     assert isinstance(BaseTask.retries, JobOption)
+
+
+@pytest.mark.parametrize("options", [{"resumes": -1}, {"resumes": True}, {"resumes": 2, "at_most_once": True}])
+def test_wrong_resumes_are_refused(options):
+    with pytest.raises(UsageError, match="resumes"):
+        BaseTask("t", **options)

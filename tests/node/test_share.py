@@ -69,6 +69,8 @@ def test_the_least_of_affinity_control_group_and_batch_job_counts(
     assert (host_resources.cpu_count({}, root), host_resources.memory_bytes({}, root)) == (3, 64 * MB)
     assert (host_resources.cpu_count(job, root), host_resources.memory_bytes(job, root)) == (2, 20 * MB)
     bare = str(tmp_path / "none")
+    others = {"PBS_JOBID": "1.a", "NCPUS": "1"}, {"LSB_JOBID": "1", "LSB_DJOB_NUMPROC": "4"}, {"NCPUS": "1"}
+    assert [host_resources.cpu_count(each, bare) for each in others] == [1, 4, 16]
     assert host_resources.cpu_count({"SLURM_CPUS_ON_NODE": "64"}, bare) == 16
     assert host_resources.memory_bytes({"SLURM_MEM_PER_NODE": "0"}, bare) == control_groups.host_bytes()
 
@@ -85,6 +87,21 @@ def test_devices_are_those_of_the_variable_or_else_of_the_driver(
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES")
     monkeypatch.setenv("PATH", path)
     assert start("by id").capacity.devices == ("GPU-2f", "GPU-3f")
+    monkeypatch.setenv("SLURM_JOB_ID", "1")
+    assert start("job without GPUs").capacity.devices == ()
+    assert start("job that is told", gpus=1).capacity.devices == ("GPU-0f",)
+
+
+def test_the_instances_of_a_divided_card_take_its_place(tmp_path: Path) -> None:
+    lines = [
+        "GPU 0: Stand-in (UUID: GPU-a)",
+        "  MIG 3g.20gb     Device  0: (UUID: MIG-b)",
+        "  MIG 1g.5gb      Device  1: (UUID: MIG-GPU-a/7/0)",
+        "GPU 1: Stand-in (UUID: GPU-c)",
+    ]
+    path = write(tmp_path, {"nvidia-smi": "#!/bin/sh\n" + "".join(f"echo '{line}'\n" for line in lines)})
+    Path(path, "nvidia-smi").chmod(0o755)
+    assert host_resources.devices({"PATH": path}) == [("MIG-b", ""), ("MIG-GPU-a/7/0", ""), ("GPU-c", "1")]
 
 
 def test_the_first_node_takes_all_and_the_second_takes_over(start: Start) -> None:

@@ -6,6 +6,9 @@ from itertools import pairwise
 import pytest
 
 from meshflow.core.lifetime import longest_task_s, needs_after_cut
+from meshflow.core.pools import demand_of
+from meshflow.ids import NodeId
+from meshflow.protocol.client_messages import AskStatus
 from meshflow.protocol.records import Claimed, State, TaskEnded
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -61,6 +64,52 @@ def test_a_cut_task_loses_no_retry_and_waits_for_a_guest_with_more_time():
     longer = guest(cluster, 80)
     assert cluster.run_until_final(45.0)
     assert (cluster.record(run).state, nodes_of(cluster)) == (State.COMPLETED, [first, longer, longer])
+
+
+def test_a_task_with_resumes_goes_from_guest_to_guest_until_they_are_used_up():
+    cluster = mesh()
+    run = submit(cluster, {"long": Program(1000.0)}, resumes=11)
+    for _ in range(12):
+        node = guest(cluster, 10)
+        assert cluster.run(9.4, lambda node=node: node not in cluster.alive()), "it is told before the cut"
+    assert cluster.run_until_final(5.0)
+    *earlier, last = entries(cluster, run, TaskEnded)
+    assert [(end.state, end.retry, end.needs) for end in earlier] == [(State.LOST, True, "")] * 11
+    assert "resume 11 of 11" in earlier[-1].reason
+    assert (last.state, "has used up resumes=11" in cluster.record(run).reason) == (State.FAILED, True)
+
+
+def waiting(cluster):
+    """What pools are told."""
+    (login,) = [node for node in cluster.alive() if not cluster.nodes[node].core.membership.me.is_guest]
+    (answer,) = cluster.nodes[login].core.handle(NodeId("pool"), AskStatus(1, with_demand=True), cluster.now)
+    return {line: count for line, count in demand_of([answer.message]).items() if count}
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, {("task", ""): 12}),
+        ({"needs": "gpus=1"}, {("task", "cpus=1"): 1, ("task", "gpus=1"): 11}),
+        ({"at_most_once": True}, {("task", ""): 1}),
+    ],
+)
+def test_a_map_of_known_size_counts_with_all_its_rows(options, expected):
+    cluster = mesh()
+    tasks = {"first": Program(rows=12), "later": Program(rows=12)}
+    submit(cluster, tasks, [("first", "later")], splits=(), row_count=12, **options)
+    cluster.run(2.0)
+    assert waiting(cluster) == expected
+
+
+def test_a_map_of_a_map_counts_with_the_rows_that_have_ended():
+    cluster = mesh()
+    guest(cluster)
+    options = {"first": Options(splits=()), "next": Options(queue="gpu", splits=("first",), follows=("first",))}
+    dag = define("main", dict.fromkeys(options, Program(rows=7)), [("first", "next")], options)
+    cluster.submit(workflow("w", [dag]), [dag])
+    cluster.run(3.0)
+    assert waiting(cluster) == {("gpu", ""): 7}
 
 
 @pytest.mark.parametrize(

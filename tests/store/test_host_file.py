@@ -140,13 +140,14 @@ def in_job(on_host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     return open_in
 
 
-def test_next_job_takes_the_store_over_when_all_earlier_ones_have_ended(tmp_path: Path, in_job) -> None:
+@pytest.mark.parametrize("state", ["TIMEOUT", "PREEMPTED"])
+def test_next_job_takes_the_store_over_when_all_earlier_ones_have_ended(tmp_path: Path, in_job, state: str) -> None:
     (tmp_path / "1").write_text("COMPLETING")
     assert in_job("a", "1") == "a lab:1:0"
     assert in_job("a", "2") == "a lab:1:0 lab:2:0"
     with pytest.raises(StoreError, match="on host a, and Slurm does not say that this has ended"):
         in_job("b", "3")
-    (tmp_path / "1").write_text("TIMEOUT")
+    (tmp_path / "1").write_text(state)
     assert in_job("b", "3") == "b lab:3:0"
     assert not (tmp_path / "batch.sqlite.host.next").is_symlink()
 

@@ -4,6 +4,7 @@ It has its own configuration, key and folders. No daemon or job outlives the clu
 """
 
 import os
+import random
 import secrets
 import shutil
 import subprocess
@@ -23,6 +24,9 @@ from tests.system.real_mesh import eventually
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin"
 _PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "squeue", "scancel")
 
+_FREEZER = Path("/sys/fs/cgroup/freezer")
+"""With this, jobs are tracked as at most sites, where only their shells get SIGTERM. Version 2 would need systemd."""
+
 _CONFIGURATION = """\
 ClusterName=test
 SlurmctldHost=login({login})
@@ -36,7 +40,8 @@ SlurmctldLogFile={folder}/slurmctld.log
 SlurmdLogFile={folder}/slurmd.log
 MailProg=/bin/true
 MpiDefault=none
-ProctrackType=proctrack/linuxproc
+ProctrackType=proctrack/{tracking}
+FirstJobId={first_job}
 TaskPlugin=task/none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_CPU
@@ -44,7 +49,7 @@ SchedulerParameters=batch_sched_delay=0,sched_interval=1
 SlurmdParameters=config_overrides
 ReturnToService=2
 MessageTimeout=60
-KillWait=5
+KillWait=60
 MinJobAge=3600
 NodeName=compute NodeAddr={compute} CPUs=8 RealMemory=4000
 {more_nodes}PartitionName=short Nodes=ALL Default=YES MaxTime=60 State=UP
@@ -110,10 +115,12 @@ def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]
         hosts = [lab.add_host(name) for name in ("login", "compute")]
         folder.chmod(0o755)
         more_nodes = f"NodeName=login NodeAddr={ADDRESSES[0]} CPUs=8 RealMemory=4000\n" if login_runs_jobs else ""
-        (folder / "slurm.conf").write_text(
-            _CONFIGURATION.format(folder=folder, login=ADDRESSES[0], compute=ADDRESSES[1], more_nodes=more_nodes)
-        )
-        (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # The other would ask systemd. Neither is used.
+        own = {"folder": folder, "login": ADDRESSES[0], "compute": ADDRESSES[1], "more_nodes": more_nodes}
+        tracking = "cgroup" if os.access(_FREEZER / "tasks", os.W_OK) else "linuxproc"
+        # Clusters that run side by side share the groups of the machine, which are named by the numbers of jobs.
+        first_job = 100 * random.SystemRandom().randrange(1, 600_000)
+        (folder / "slurm.conf").write_text(_CONFIGURATION.format(**own, tracking=tracking, first_job=first_job))
+        (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         (folder / "munge.key").write_bytes(secrets.token_bytes(64))
         (folder / "munge.key").chmod(0o600)
         for name in ("login", "compute"):

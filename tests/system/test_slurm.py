@@ -53,6 +53,33 @@ def gated():
     hold()
 """
 
+SAVING = """\
+import pathlib, subprocess, time
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
+
+# Each step ends only when the other one has begun.
+MEET = "srun -n1 sh -c 'touch {}; until [ -e {} ]; do sleep 0.1; done; echo $SLURM_JOB_ID >>jobs'"
+
+@task
+def meet():
+    subprocess.run(MEET.format("a", "b"), shell=True, check=True)
+
+@task(resumes=1)
+def count():
+    if pathlib.Path("checkpoint").exists():
+        return "resumed"
+    try:
+        pathlib.Path("began").touch()
+        time.sleep(600)
+    finally:
+        pathlib.Path("checkpoint").touch()
+
+@workflow
+def saving():
+    return count(after=[meet(), ShellTask("command", MEET.format("b", "a").replace("$", "$$"))()])
+"""
+
 UNFIT = """\
 from meshflow import task, workflow
 
@@ -107,8 +134,12 @@ def ask(mesh: RealMesh, *arguments: str) -> Any:
     return json.loads(mesh.cli(*arguments, "-o", "json").stdout)
 
 
-def busy_guests(mesh: RealMesh) -> list[str]:
-    return [node["name"] for node in ask(mesh, "nodes")["items"] if node["running"]]
+def busy_guests(mesh: RealMesh) -> list[Any]:
+    return [node for node in ask(mesh, "nodes")["items"] if node["running"]]
+
+
+def living(mesh: RealMesh) -> list[str]:
+    return [node["name"] for node in ask(mesh, "nodes")["items"] if node["state"] not in ("dead", "left")]
 
 
 def outputs(mesh: RealMesh) -> str:
@@ -133,19 +164,19 @@ def test_a_run_ends_right_while_jobs_expire_and_are_cancelled_and_their_node_is_
     start_node(login)
     eventually(lambda: len(busy_guests(login)) == 3, "three jobs work")
 
-    def cancel_one(*options: str) -> None:
-        names = eventually(lambda: busy_guests(login), "a job works")
-        slurm.run("scancel", *options, f"--name={names[-1]}")
-        eventually(lambda: names[-1] not in busy_guests(login), "its node is gone")
+    def end_one(*, is_killed: bool) -> None:
+        node = eventually(lambda: busy_guests(login), "a job works")[-1]
+        slurm.run(*(("sh", "-c", f"kill -KILL {node['pid']}") if is_killed else ("scancel", f"--name={node['name']}")))
+        eventually(lambda: node["name"] not in living(login), "its node is gone")
 
     id = eventually(lambda: slurm.jobs("RUNNING"), "a job runs")[-1][0]
     shown = slurm.run("scontrol", "show", "job", id) + slurm.run("scontrol", "write", "batch_script", id, "-")
     assert "--key-file" in shown
     assert (login.folder / "state/default/mesh.key").read_text().split()[-1] not in shown
-    cancel_one()
-    cancel_one("--signal=KILL", "--full")
+    end_one(is_killed=False)
+    # A node that drains just then loses nothing.
+    eventually(lambda: "was lost" in login.logs() or end_one(is_killed=True), "an attempt was lost")
     eventually(lambda: "because its time ends" in outputs(login), "a job has expired")
-    assert "was lost" in login.logs()
     login.write("hurry", "")
     eventually(lambda: ask(login, "status", run)["state"] not in ("queued", "running"), "the run has ended")
     assert succeed(login, "result", run).strip() == str(sum(x * x for x in range(200)))
@@ -163,9 +194,21 @@ def test_a_run_ends_right_while_jobs_expire_and_are_cancelled_and_their_node_is_
     took_s = time.monotonic() - began_at
     print(f"{len(names)} jobs and {len(slurm.calls('squeue'))} lists in {took_s:.0f} s")
     assert len(names) <= 2 + 3 * (1 + took_s / 30), "each replaces one that was cancelled or has expired"
-    assert len(slurm.calls("squeue")) <= 3 + took_s / POLL_S, "up asks once, and each node at its start"
+    assert len(slurm.calls("squeue")) <= 4 + took_s / POLL_S, "up asks twice, and each node at its start"
     assert ask(login, "nodes")["pools"] == []
     assert not [*login.folder.glob("state/*/pools")]
+
+
+def test_tasks_call_srun_in_their_job_and_go_on_in_the_next_after_scancel(slurm: Slurm, login: RealMesh) -> None:
+    login.environment["SBATCH_EXPORT"] = "NONE"
+    succeed(login, "up", "--slurm", "1", "--time", "30m", "--slots", "2")
+    run = succeed(login, "submit", str(login.write("saving.py", SAVING))).split()[0]
+    eventually((login.work / "began").exists, "both steps have ended")
+    ((id, _),) = slurm.jobs()
+    assert (login.work / "jobs").read_text().split() == [id, id]
+    slurm.run("scancel", id)
+    eventually(lambda: ask(login, "status", run)["state"] not in ("queued", "running"), "the run has ended")
+    assert "resumed" in succeed(login, "result", run)
 
 
 @LONG
@@ -222,7 +265,8 @@ def test_pools_show_why_their_jobs_fail_or_wait(slurm: Slurm, login: RealMesh) -
     }
     broken = ["up", "--batch", "2", "--time", "1m", "--queues", "big", "--setup"]
     succeed(login, *broken, "echo no such module; false")
-    succeed(login, "up", "--slurm", "2", "--name", "closed", "--time", "1m", "--gpus", "0", "--", "-p", "closed")
+    down = login.cli("up", "--slurm", "2", "--name", "closed", "--time", "1m", "--gpus", "0", "--", "-p", "closed")
+    assert (down.returncode, "cannot start as it is: PartitionDown" in down.stderr) == (1, True), down.stderr
     succeed(login, "submit", "simple")
     reason = "pool 'closed' has submitted a job, which is pending (PartitionDown)"
     eventually(lambda: reason in succeed(login, "explain", "simple"), "the reason is Slurm's")

@@ -4,7 +4,8 @@ from typing import Any, cast
 
 import pytest
 
-from meshflow import task
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.action import Action
 from meshflow.models.signal import TaskSignal
@@ -165,3 +166,15 @@ def test_the_list_of_results_has_none_where_an_instance_was_stopped() -> None:
     append_instance_result(items, Action.of(5).data)
     append_instance_result(items, MultiTaskData(dataset=TaskData({})))
     assert value_of(items) == [5, None]
+
+
+def test_the_mesh_is_told_the_length_of_lists_that_are_known():
+    same, step = task(lambda *row: row, name="same"), ShellTask("step", "echo $name")
+
+    @workflow
+    def maps():
+        one = same(1)
+        same.map(range(3)), same.map(number for number in range(4)), same.map(one, [one] * 5), same.map(one)
+        step.map([{"name": "a"}, {"name": "b"}])
+
+    assert [each.row_count for each in maps.make_dag({}).spec().tasks] == [0, 3, 4, 5, 0, 2]

@@ -43,7 +43,14 @@ from meshflow.core.run import order
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
-from meshflow.core.run.retries import finished_entry, lost_entry, out_of_memory_entry, retry_wait_s, returned_entry
+from meshflow.core.run.retries import (
+    finished_entry,
+    interrupted_entry,
+    lost_entry,
+    out_of_memory_entry,
+    retry_wait_s,
+    returned_entry,
+)
 from meshflow.core.worker.backlog import rows_bytes
 from meshflow.ids import NO_NODE, NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
@@ -271,6 +278,17 @@ class DagOwner:
         """Whether a task is known to be long; None: none is."""
         return self._ranking.is_long
 
+    @property
+    def row_demand(self) -> list[tuple[str, str, int]]:
+        """The queue, needs and number of the instances that only wait for their split, for pools. The split itself
+        stands for one of them."""
+        lines = []
+        for task in self.fold.unsplit() if self._paused_tasks is None else ():
+            spec = self.fold.spec.tasks[task]
+            if not spec.at_most_once or DURATION in amounts_of(spec.needs):  # invariant 9
+                lines.append((spec.queue, spec.needs, max(0, self.fold.ready_rows(task) - 1)))
+        return lines
+
     def count_at(self, node: NodeId) -> int:
         """The number of its tasks on a node."""
         return self.active.count_at(node)
@@ -363,7 +381,7 @@ class DagOwner:
             self.blobs.discard(attempt.task, report.value)
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.CANCELLED and self.fold.stop is not Stop.CANCEL:
-            return self._lose(attempt.task, "an owner that did not count it had it ended")
+            return self._lose(attempt.task, "an owner that did not count it had it ended", is_cut=True)
         if report.is_unloadable and self.fold.stop is Stop.NONE:
             spec = self.fold.tasks.shapes[attempt.task]
             line = self._queue_of(attempt.task), self.fold.needs.of(attempt.task, spec)
@@ -528,14 +546,16 @@ class DagOwner:
         for task, _ in self.active.at(guest.id):
             needs = self.fold.needs.of(task, self.fold.tasks.shapes[task])
             more = needs_after_cut(needs, now - self.active.sent_at(task), guest.lifetime_s)
-            effects += self._lose(task, "its node was stopped, or its time was over", more)
+            effects += self._lose(task, "its node was stopped, or its time was over", more, is_cut=True)
         return effects + self.node_gone(guest.id)
 
-    def _lose(self, task: int, why: str, needs: str = "") -> list[Effect]:
+    def _lose(self, task: int, why: str, needs: str = "", *, is_cut: bool = False) -> list[Effect]:
         attempt, node = self.active.take(task)
         if task not in self.fold.started_on:  # invariant 6
             return []
         end = lost_entry(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses, needs)
+        if is_cut and self.fold.tasks.shapes[task].resumes:
+            end = interrupted_entry(attempt, self.fold, end.node)
         requeued = Emit(JobRequeued(self.run, self.fold.tasks[task].name, attempt.attempt, node, end.reason))
         effects = [requeued, *self._end_attempt(end)]
         self._enqueue((task,) if self.fold.is_open(task) else ())

@@ -120,6 +120,7 @@ class JobFactory:
             "persist": persist,
             "trace": self._trace,
             "forced": run.spec.forced,
+            "is_resumable": spec.resumes > 0,
         }
 
 
@@ -131,6 +132,7 @@ class _Fields(TypedDict):
     queue: str
     profile: bytes
     refused_grade: int
+    is_resumable: bool
     workflow: str
     payload: str
     inputs: tuple[Input, ...]

@@ -116,6 +116,11 @@ class Owner:
         """Whether no jobs are sent, because the store has not written enough of a log."""
         return bool(self._behind)
 
+    @property
+    def demand(self) -> tuple[tuple[str, str, int], ...]:
+        """As in `NodeStatus`."""
+        return (*self.dispatcher.demand_lines, *(line for dag in self._dags.values() for line in dag.row_demand))
+
     def manages(self, run: RunId) -> bool:
         """Whether this node manages a run."""
         return self._owner_of(run) is not None

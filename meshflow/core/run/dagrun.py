@@ -115,6 +115,7 @@ class DagRun(TaskGraph):
         self.failures: Counter[int] = Counter()
         """The number of attempts that failed and were repeated."""
         self.losses: Counter[int] = Counter()
+        self.resumes: Counter[int] = Counter()
         self.needs = Needs()
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
@@ -220,6 +221,13 @@ class DagRun(TaskGraph):
             elif parent in followed and (parent, task) not in self._opened:
                 found += [each for each in self.instances(parent)[:most] if not self.states[each].is_final][:1]
         return found
+
+    def ready_rows(self, task: int) -> int:
+        """How many instances of a mapped task could run if it were split now, as far as this is known."""
+        spec = self.spec.tasks[task]
+        sources = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in (spec.splits or ())]
+        counts = [sum(self.states[each].is_final for each in self.instances(parent)) for parent in sources]
+        return min([*filter(None, (spec.row_count, *counts))], default=0) if self.is_open(task) else 0
 
     def ready(self) -> tuple[int, ...]:
         """All tasks that may run now and have no running attempt, in definition order."""
@@ -351,7 +359,9 @@ class DagRun(TaskGraph):
         return True
 
     def _await_retry(self, entry: TaskEnded) -> None:
-        if entry.state is State.LOST and entry.needs:
+        if entry.is_interrupted:
+            self.resumes[entry.task] += 1
+        elif entry.state is State.LOST and entry.needs:
             self.needs.own[entry.task] = entry.needs
         elif entry.state is State.LOST:
             self.losses[entry.task] += 1

@@ -76,6 +76,17 @@ def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: 
     return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=retry)
 
 
+def interrupted_entry(attempt: Attempt, fold: DagRun, node: str) -> TaskEnded:
+    """The log entry for an attempt at a task with `resumes` that the guest of that name has ended."""
+    task, allowed = attempt.task, fold.tasks.shapes[attempt.task].resumes
+    reason, count = f"attempt {attempt.attempt} was interrupted, because node {node} ends", fold.resumes[task] + 1
+    if count > allowed:
+        reason = f"{reason}; it has used up resumes={allowed}; if its checkpoints advance, retry the run"
+        return TaskEnded(task, attempt.attempt, State.FAILED, reason=reason, node=node)
+    reason = f"{reason}; it goes on in another one (resume {count} of {allowed})"
+    return TaskEnded(task, attempt.attempt, State.LOST, reason=reason, node=node, retry=True, is_interrupted=True)
+
+
 def returned_entry(
     attempt: Attempt, lacks: Sequence[str], fold: DagRun, max_losses: int
 ) -> tuple[TaskEnded, tuple[int, ...]]:

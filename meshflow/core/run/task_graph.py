@@ -25,7 +25,7 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
 
 def _as_split(shape: TaskSpec) -> TaskSpec:
     """Splitting lists calls no code of the task, so it may be repeated with the same result."""
-    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
+    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False, resumes=0)
 
 
 class TaskGraph:
@@ -34,7 +34,9 @@ class TaskGraph:
 
     def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec]) -> None:
         self.tasks = given
+        self._maps: list[int] = []
         if any(shape.splits is not None for shape in kinds):
+            self._maps = [task for task, shape in enumerate(given.shapes) if shape.splits is not None]
             self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
@@ -73,6 +75,10 @@ class TaskGraph:
     def instances(self, task: int) -> Sequence[int]:
         """The instances of a mapped task that was split."""
         return self._instances.get(task, ())
+
+    def unsplit(self) -> list[int]:
+        """The mapped tasks that have no instances yet."""
+        return [task for task in self._maps if task not in self._instances]
 
     def mapped_of(self, task: int) -> int:
         """The mapped task of an instance; for other tasks, the task itself."""

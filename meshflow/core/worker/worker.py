@@ -208,6 +208,13 @@ class Worker:
                 self._return_job(held)
         return effects
 
+    def interrupt(self, grace_s: float) -> list[Effect]:
+        """End the running tasks that go on from their checkpoints elsewhere. They have this time to write one."""
+        resumable = [held for _, held in self._held.items() if held.is_started and held.job.is_resumable]
+        for held in resumable:
+            held.is_cancelled = True
+        return [Kill(held.job.attempt, "interrupted", grace_s) for held in resumable]
+
     def stopping(self, run: RunId) -> list[Effect]:
         """A dag run was asked to stop. Tell its running tasks."""
         return [

@@ -125,12 +125,15 @@ spec:
             - {{name: secret, mountPath: /etc/meshflow, readOnly: true}}
             - {{name: key, mountPath: /run/meshflow}}
             - {{name: state, mountPath: /var/lib/meshflow}}
+            - {{name: shm, mountPath: /dev/shm}}
       volumes:
         - name: secret
           secret:
             secretName: "{secret}"
             defaultMode: 288  # 0440
         - name: key
+          emptyDir: {{medium: Memory}}
+        - name: shm  # Otherwise it has 64 MB.
           emptyDir: {{medium: Memory}}
   volumeClaimTemplates:
     - metadata:

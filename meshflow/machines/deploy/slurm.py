@@ -6,6 +6,7 @@ and drains before the time is over. The store is a file on a shared disk, which 
 """
 
 import math
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from shlex import join, quote
@@ -13,6 +14,7 @@ from shlex import join, quote
 from meshflow.config.amounts import memory_bytes
 from meshflow.machines.batch import job_memory_mib
 from meshflow.machines.deploy.launch import Launch
+from meshflow.machines.job_script import AWAIT_NODE, SHARE_JOB
 from meshflow.network.folder import shared_key_path
 from meshflow.store.location import is_automatic
 from meshflow.store.open import is_mongo
@@ -60,20 +62,25 @@ manager=$!
 read -r _ address <&"${{MANAGER[0]}}"
 echo "to connect: MESHFLOW_KEY_FILE=$(printf %q "$MESHFLOW_KEY_FILE") meshflow status --connect ${{address#tcp://}}" >&2
 
-end=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs="$SLURM_JOB_ID" --format=%e | head -n 1)
+end=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs="$SLURM_JOB_ID" --format=%e | head -n 1) ||
+    end=${{SLURM_JOB_END_TIME:-$(($(date +%s) - SECONDS + {time_s}))}}
 case $end in '' | *[!0-9]*) lifetime=365d ;; *) lifetime=$((end - $(date +%s)))s ;; esac
 # shellcheck disable=SC2016  # Each host expands these.
 guest='
-    folder=$(mktemp -d); trap "rm -rf \\"\\$folder\\"" EXIT; trap : TERM
+    folder=$(mktemp -d); trap "rm -rf \\"\\$folder\\"" EXIT
     export MESHFLOW_RUNTIME_DIR="$folder/run" MESHFLOW_STATE_DIR="$folder/state"
-    # If the command ends before the node is up, this ends by SIGTERM, which is no error.
-    "$@" --name="$SLURMD_NODENAME" || [ $? = 143 ]'
+    # Libraries would take each task for one rank of a parallel program.
+    unset SLURM_{{PROCID,LOCALID,NODEID,GTIDS,NTASKS,NPROCS,NTASKS_PER_NODE}}
+    unset "${{!SLURM_STEP@}}" "${{!SLURM_CPU_BIND@}}" "${{!PMI_@}}" "${{!PMIX_@}}"
+    {srun}
+    "$@" --name="$SLURMD_NODENAME" <&0 &
+{await_node} || [ $? = 143 ]  # If the command ends before the node is up, that is no error.'
 "$@" &
 command=$!
 mkfifo "$scratch/input"
 {{
     srun --ntasks="$SLURM_JOB_NUM_NODES" --ntasks-per-node=1 --overlap --kill-on-bad-exit=0 --wait=0 --export=ALL \\
-        ${{SLURM_CPUS_PER_TASK:+"--cpus-per-task=$SLURM_CPUS_PER_TASK"}} sh -c "$guest" sh \\
+        ${{SLURM_CPUS_PER_TASK:+"--cpus-per-task=$SLURM_CPUS_PER_TASK"}} bash -c "$guest" bash \\
         {python} -P -m meshflow node --until-eof --join="$address" --lifetime="$lifetime" --idle="$lifetime" \\
         {guest_options} <"$scratch/input" >&2 || true
     ! kill "$command" 2>/dev/null || echo "no node is left for tasks; the next job continues the open runs" >&2
@@ -127,6 +134,9 @@ def script(launch: Launch, state: Path, store_url: str, node_count: int, time_s:
         directives="\n".join(f"#SBATCH {each}" for each in directives),
         variables="\n".join(f"export {name}={quote(value)}" for name, value in variables.items()),
         python=python,
+        time_s=math.ceil(time_s),
+        srun=SHARE_JOB,
+        await_node=textwrap.indent(AWAIT_NODE, "    "),
         programs=quote(str(Path(launch.python).parent)),
         command=join(command or ("sleep", "infinity")),
         make_key="" if launch.value("--key-file") else make_key,

@@ -45,8 +45,8 @@ from meshflow.protocol.inspection import (
 )
 from meshflow.session.connection.mesh import Dial
 from meshflow.sources import distributions
-from meshflow.system import host_resources
 from meshflow.system.file_systems import is_in_memory, network_file_system
+from meshflow.system import host_resources, out_of_memory
 from meshflow.system.time_limit import results_within
 from meshflow.version import __version__
 
@@ -114,6 +114,7 @@ class Inspector:
             {path: folders.get(path, Folder(problem=_HANGS)) for path in ask.folders},
             "" if ask.toward is None else self._listen(ask.toward),
             results_within(ports.CONNECT_S, {0: partial(_is_own, ask.address)}).get(0, True),
+            out_of_memory.kills_all(),
         )
 
     def contacts(self, ask: AskContacts) -> Contacts:

@@ -77,7 +77,7 @@ from meshflow.protocol.jobs import (
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
-from meshflow.system import process_tree
+from meshflow.system import process_group, process_tree
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
@@ -448,6 +448,7 @@ class TaskRunner:
             return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
+        process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
         action, raised = task._run_with_callbacks(
             data,
@@ -472,7 +473,8 @@ class TaskRunner:
                 os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
                 value = MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
         outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
-        if entry is not None:
+        is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
+        if entry is not None and not is_interrupted:
             entry.save(outcome)
         return outcome
 

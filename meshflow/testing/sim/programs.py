@@ -30,6 +30,8 @@ class Options(TypedDict, total=False):
     follows: tuple[str, ...]
     persist: bool
     needs: str
+    row_count: int
+    resumes: int
 
 
 @dataclass(frozen=True, slots=True)
