@@ -18,7 +18,6 @@ Invariants:
 """
 
 import math
-import re
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
@@ -42,8 +41,8 @@ _MAX_RETRY_POLLS = 10
 
 _MAX_REASON_CHARS = 40
 
-_NOT_LAUNCHED = re.compile(r"requeued.held$")
-"""Slurm's reason for a job that it could not start on its host, and that waits until somebody releases it."""
+_NOT_LAUNCHED = ("requeued held", "requeued_held")
+"""How Slurm's reason ends if it could not start a job on its host, and waits until somebody releases it."""
 
 _PENDING = (Phase.UNCONFIRMED, Phase.PENDING)
 _WITHOUT_WORK = (Phase.JOINED, Phase.UNUSED)
@@ -85,7 +84,7 @@ def is_paused(pool: Pool) -> bool:
 
 def was_not_launched(job: PoolJob) -> bool:
     """Whether the batch system has failed to start it, and will not try again."""
-    return _NOT_LAUNCHED.search(job.reason) is not None
+    return job.reason.endswith(_NOT_LAUNCHED)
 
 
 def is_suspended(job: PoolJob) -> bool:

@@ -164,8 +164,7 @@ class BaseTask:
                 made it, and if this node dies, the task may run again.
             always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
             skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
-            resumes: for a task that keeps its own checkpoints: how often it may get SIGTERM before the end of a batch
-                job, and start again in another one.
+            resumes: how often it may get SIGTERM before a batch job ends, and go on from its checkpoint in the next.
             **resources: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`, see `NeedOptions`.
 
         Raises:
@@ -180,12 +179,8 @@ class BaseTask:
             self._callback_init = _callback(name, "callback_init", callback_init)
         if callback_finally is not None:
             self._callback_finally = _callback(name, "callback_finally", callback_finally)
-        if force_run:
-            self._force_run = True
-        if not propagate_skip:
-            self._propagate_skip = False
-        if skip_failed:
-            self._skips_failed = True
+        if force_run or skip_failed or not propagate_skip:
+            self._set_skipping(force_run=force_run, propagate_skip=propagate_skip, skip_failed=skip_failed)
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
@@ -197,6 +192,14 @@ class BaseTask:
             self.run_always()
         self._name = name
         self._queue = queue
+
+    def _set_skipping(self, *, force_run: bool, propagate_skip: bool, skip_failed: bool) -> None:
+        if force_run:
+            self._force_run = True
+        if not propagate_skip:
+            self._propagate_skip = False
+        if skip_failed:
+            self._skips_failed = True
 
     def _set_job_needs(self, name: str, timeout: float | None, options: NeedOptions) -> None:
         text, functions = split_needs(f"task {name!r}", timeout, options)

@@ -91,6 +91,7 @@ def test_decorator_accepts_all_task_options() -> None:
         "cache": True,
         "persist": True,
         "always": True,
+        "resumes": 3,
         "callback_init": print,
         "callback_finally": print,
     }

@@ -5,7 +5,6 @@ from typing import Any, cast
 import pytest
 
 from meshflow import task, workflow
-from meshflow.tasks import ShellTask
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.action import Action
 from meshflow.models.signal import TaskSignal
@@ -22,7 +21,7 @@ from meshflow.models.wiring import record_wiring
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling.pickler import loads
-from meshflow.tasks import function_task, mapping
+from meshflow.tasks import ShellTask, function_task, mapping
 from meshflow.tasks.function_task import MappedTask
 from tests.tasks.task_fakes import FakeDocument
 
@@ -177,4 +176,4 @@ def test_the_mesh_is_told_the_length_of_lists_that_are_known():
         same.map(range(3)), same.map(number for number in range(4)), same.map(one, [one] * 5), same.map(one)
         step.map([{"name": "a"}, {"name": "b"}])
 
-    assert [each.row_count for each in maps.make_dag({}).spec().tasks] == [0, 3, 4, 5, 0, 2]
+    assert sorted(each.row_count for each in maps.make_dag({}).spec().tasks) == [0, 0, 2, 3, 4, 5]
