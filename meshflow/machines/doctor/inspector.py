@@ -45,8 +45,8 @@ from meshflow.protocol.inspection import (
 )
 from meshflow.session.connection.mesh import Dial
 from meshflow.sources import distributions
-from meshflow.system.file_systems import is_in_memory, network_file_system
 from meshflow.system import host_resources, out_of_memory
+from meshflow.system.file_systems import is_in_memory, network_file_system
 from meshflow.system.time_limit import results_within
 from meshflow.version import __version__
 
