@@ -42,21 +42,30 @@ class JsonFormatter(logging.Formatter):
 
 class _RotatingStream(logging.StreamHandler):  # type: ignore[type-arg]
     """Writes to stderr, which appends to the file at `path`. Other processes have it open too, so a full file is copied
-    to `path.1` and emptied."""
+    to `path.1` and emptied. A thread writes, so that a node whose disk hangs can still say so."""
 
     def __init__(self, path: str) -> None:
+        from concurrent.futures import ThreadPoolExecutor  # Tasks import this module, and do not need it.
+
         super().__init__()
-        self._path = path
+        self._path, self._writer = path, ThreadPoolExecutor(1, "meshflow-log")
 
     def emit(self, record: logging.LogRecord) -> None:
+        try:
+            self._writer.submit(self._write, record)
+        except RuntimeError:  # The process is ending.
+            self._write(record)
+
+    def _write(self, record: logging.LogRecord) -> None:
         with suppress(OSError):
             if os.fstat(self.stream.fileno()).st_size > MAX_LOG_BYTES:
-                import shutil  # Tasks import this module, and do not need it.
+                import shutil
 
                 with suppress(OSError):  # The disk may be full.
                     shutil.copy(self._path, f"{self._path}.1")
                 os.ftruncate(self.stream.fileno(), 0)
-        super().emit(record)
+        with suppress(OSError):  # Not `emit`, whose flush takes the lock that the callers need.
+            os.write(self.stream.fileno(), f"{self.format(record)}\n".encode(errors="backslashreplace"))
 
 
 def install(settings: Mapping[str, Any], level: int = logging.INFO, form: str = "text") -> None:

@@ -100,6 +100,12 @@ def has_majority(replicas: Sequence[Replica], without: str = "") -> bool:
     return 2 * sum(each.state is not ReplicaState.SILENT and each.id != without for each in voters) > len(voters)
 
 
+def unheard(replicas: Sequence[Replica], other_view: Sequence[Replica]) -> list[Replica]:
+    """The voters that are silent for one server, although they answer the one with the `other_view`."""
+    heard = {each.id for each in other_view if each.state is not ReplicaState.SILENT}
+    return [each for each in replicas if each.has_vote and each.state is ReplicaState.SILENT and each.id in heard]
+
+
 def readdressed(replicas: Sequence[Replica], offers: Sequence[Candidate], me: str) -> list[Replica] | None:
     """The members with their present addresses, if `me` must force this on a set without a primary: most voters are
     there, but do not find each other."""

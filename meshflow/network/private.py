@@ -65,8 +65,9 @@ class PrivateFolder(Struct):
         try:
             _make_all(self.base.parent)
             for folder, banned in ((self.base, stat.S_IWGRP | stat.S_IWOTH), (self.path, stat.S_IRWXG | stat.S_IRWXO)):
-                with suppress(FileExistsError):
-                    folder.mkdir(0o700)
+                if not os.path.lexists(folder):  # On a disk that hangs, even a needless mkdir does.
+                    with suppress(FileExistsError):
+                        folder.mkdir(0o700)
                 self._check(folder, banned)
         except OSError as problem:
             raise self.error_for(problem) from problem

@@ -180,7 +180,10 @@ class StoreLocator:
                 self._state, self._create_state, situation, place, is_wanted=self._options.keeps_replica
             )
         self._manager.situation = situation
-        node.replicas, node.replica_problem = self._manager.replicas, self._manager.problem
+        node.replicas, node.replica_problem = (
+            self._manager.replicas,
+            self._manager.disk.problem or self._manager.problem,
+        )
 
     async def hand_over(self, node: Node) -> None:
         """The node has drained. Wait until the others can do without its replica."""

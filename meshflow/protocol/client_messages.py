@@ -109,7 +109,7 @@ class NodeStatus(Struct, tag=24):
     replicas: tuple[Replica, ...] = ()
     """The replicas of the store, as the server that this node runs sees them."""
     replica_problem: str = ""
-    """Why its host can keep no replica."""
+    """Why its host can keep no replica, or why the one that it has is of no use."""
     demand: tuple[tuple[str, str, int], ...] = ()
     """The jobs of `waiting` as queue, needs and number; empty unless this was asked for."""
     refused: tuple[Member, ...] = ()

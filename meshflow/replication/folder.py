@@ -44,13 +44,14 @@ class ReplicaFolder:
         self.path = state / "replica"
         self.data = self.path / "data"
         self.log = self.path / "mongod.log"
+        self.lock_file = state / "replica.lock"
         self.lock: int | None = None
         """The descriptor of the lock, while this process holds it."""
 
     def acquire(self) -> bool:
         """Take the lock, unless another process has it."""
         if self.lock is None:
-            lock = os.open(self.path.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+            lock = os.open(self.lock_file, os.O_RDWR | os.O_CREAT, 0o600)
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -6,6 +6,7 @@ Invariants:
 1. The server of an empty folder starts only after the primary has admitted its id. So it never votes in the place of
    a replica whose data are lost.
 2. A replica is given up only while another one is primary.
+3. A primary whose disk hangs, or which misses a host that another replica reaches, makes room for another.
 """
 
 import logging
@@ -28,6 +29,7 @@ from meshflow.protocol.replicas import Replica, ReplicaOffer, ReplicaState
 from meshflow.protocol.structs import replace
 from meshflow.replication.admin import Admin, SetView
 from meshflow.replication.certificates import certificates
+from meshflow.replication.disk_watch import DiskWatch, full_disk
 from meshflow.replication.folder import Identity, ReplicaFolder
 from meshflow.replication.mongod import PORT, Server, find_program, free_port
 from meshflow.replication.moves import undo_broken_move
@@ -45,6 +47,10 @@ _MAX_FAILURES = 3
 
 _RESTART_S = 15.0
 """The time between the restarts of two servers after a key was revoked, which end the connections made with it."""
+
+_COMPARE_S = 2.0
+"""While a replica is silent, the primary asks this often whether another one hears it. It steps down at the second yes,
+because a server that starts reaches one before the other."""
 
 _SHARED = "another host seems to use its state folder; give it one of its own with MESHFLOW_STATE_DIR"
 
@@ -84,6 +90,8 @@ class ReplicaManager:
         self._failure_count = 0
         self._restart_at: float | None = None
         self._silent_since: dict[str, float] = {}
+        self._compare_at, self._was_bypassed = 0.0, False
+        self.disk = DiskWatch(self._folder.lock_file, lambda: self._folder.lock is not None, self._abandon)
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="meshflow-replica", daemon=True)
         self._thread.start()
@@ -91,6 +99,7 @@ class ReplicaManager:
     def close(self) -> None:
         """Stop the server and the thread."""
         self._is_closed.set()
+        self.disk.close()
         self._thread.join()
 
     def _run(self) -> None:
@@ -104,6 +113,13 @@ class ReplicaManager:
             self._is_closed.wait(_ROUND_S)
         self._stop()
         self._folder.release()
+
+    def _abandon(self) -> None:
+        """The disk hangs, and the thread probably does too. A server cannot step down without its disk."""
+        server, offer = self._server, self.offer
+        if server and offer and offer.admitted and rules.has_majority(self.replicas, without=offer.replica):
+            server.kill()
+            self.offer, self.replicas = replace(offer, admitted=()), ()
 
     def _report(self, problem: str) -> None:
         if problem and problem != self.problem:
@@ -128,7 +144,8 @@ class ReplicaManager:
             self._stop()
             return
         has_other_primary = any(offer.admitted and offer.id != identity.id for offer in offers)
-        if has_other_primary and self._failure_count >= _MAX_FAILURES:
+        has_bad_disk = self.disk.problem or self.problem == full_disk(self._state)
+        if has_other_primary and self._failure_count >= _MAX_FAILURES and not has_bad_disk:
             self._give_up("its server does not start")
         elif view := self._view(self._connect(identity, now), identity):
             if has_other_primary and (view.is_too_stale or not (view.is_member or is_admitted)):
@@ -272,11 +289,26 @@ class ReplicaManager:
                 _LOG.info("the other host has lost its replica of the store, so this one goes on alone")
         elif primary.id != me:
             return
-        elif rules.leaving_voter(view.replicas, offers) == primary:
+        elif rules.leaving_voter(view.replicas, offers) == primary or self._is_bypassed(view, now):
             self._admin.step_down()
         elif changed := rules.next_step(view.replicas, offers):
             self._admin.change(view, changed)
             _LOG.info("the replicas of the store are now at %s", ", ".join(map(_describe, changed)))
+
+    def _is_bypassed(self, own: SetView, now: Situation) -> bool:
+        """Whether the link to a host is cut, and the replica that would follow this primary has one."""
+        voters = {each.state: each for each in own.replicas if each.has_vote}
+        if not {ReplicaState.SILENT, ReplicaState.CURRENT} <= voters.keys():
+            self._was_bypassed = False
+            return False
+        if time.monotonic() < self._compare_at:
+            return False
+        self._compare_at = time.monotonic() + _COMPARE_S
+        address, other = voters[ReplicaState.CURRENT].address, None
+        with suppress(StoreUnavailable), closing(Admin(address, certificates(self._state, now.keys))) as admin:
+            other = admin.view()
+        before, self._was_bypassed = self._was_bypassed, bool(other and rules.unheard(own.replicas, other.replicas))
+        return before and self._was_bypassed
 
     def _readdress(self, own: SetView, me: str, offers: Sequence[Candidate], now: Situation) -> None:
         """Every majority knows the latest configuration that counts. Force that one, with the present addresses."""

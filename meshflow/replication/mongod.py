@@ -6,6 +6,7 @@ Invariants:
 3. It has a session of its own, so it is not suspended with its node, and shares the cores fairly with all tasks.
 """
 
+import errno
 import os
 import re
 import shutil
@@ -17,6 +18,7 @@ from pathlib import Path
 
 from meshflow.errors import UsageError
 from meshflow.replication.certificates import Certificates
+from meshflow.replication.disk_watch import full_disk
 from meshflow.replication.folder import Identity, ReplicaFolder
 from meshflow.system.file_systems import network_file_system
 
@@ -131,7 +133,12 @@ class Server:
         """Why it has ended; empty while it runs."""
         if (code := self._process.poll()) is None:
             return ""
-        return f"mongod has ended with exit code {code}{self._last_error()}; its log is {self._log}"
+        log = self._log_since_start()
+        if os.strerror(errno.ENOSPC) in log:
+            return full_disk(self._log.parents[1])
+        error = re.search(r'"s":"[EF]".*', log)
+        cause = f" ({': '.join(_MESSAGE.findall(error[0])):.300})" if error else ""
+        return f"mongod has ended with exit code {code}{cause}; its log is {self._log}"
 
     def trim_log(self) -> None:
         """Keep the log small. Its previous part stays beside it."""
@@ -149,10 +156,12 @@ class Server:
             self._process.kill()
             self._process.wait()
 
-    def _last_error(self) -> str:
+    def kill(self) -> None:
+        """Silence it at once, without waiting for its disk. Any thread may call this."""
+        self._process.kill()
+
+    def _log_since_start(self) -> str:
         with suppress(OSError), self._log.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            since_start = log.read().decode(errors="replace").rpartition("MongoDB starting")[2]
-            if error := re.search(r'"s":"[EF]".*', since_start):
-                return f" ({': '.join(_MESSAGE.findall(error[0])):.300})"
+            return log.read().decode(errors="replace").rpartition("MongoDB starting")[2]
         return ""

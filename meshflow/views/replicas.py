@@ -8,6 +8,11 @@ from meshflow.protocol.member import Status
 from meshflow.protocol.replicas import SET_PREFIX, Replica, ReplicaState
 from meshflow.protocol.structs import Struct, replace
 
+_AT_RISK = "no host with a replica may be lost now: no data would be lost, but runs would pause"
+
+_CUT_S = 3.0
+"""A server that has just started may not have reached all others for this time."""
+
 
 class Replication(Struct):
     """The state of a replicated store."""
@@ -40,7 +45,32 @@ def replication_of(statuses: Sequence[NodeStatus]) -> Replication | None:
         sorted({each.member.host: each.replica_problem for each in statuses if each.replica_problem}.items())
     )
     present = [each for each in replicas if each.id in hosts]
-    return Replication(replicas, *_verdict(replicas, present, unable), unable)
+    verdict = _verdict(replicas, present, unable)
+    faults = [(host, reason) for host, reason in unable if any(each.host == host for each in present)]
+    if fault := _host_fault(faults) or _cut_link(statuses, replicas):
+        code, text = ("store_at_risk", _AT_RISK) if verdict[0] == "safe" else verdict[:2]
+        verdict = code, f"{fault[0]}; {text}", fault[1]
+    return Replication(replicas, *verdict, unable)
+
+
+def _host_fault(faults: Sequence[tuple[str, str]]) -> tuple[str, str] | None:
+    """The text and the fix for a replica whose node knows what is wrong with it."""
+    for host, reason in faults:
+        cause, _, fix = reason.partition("; ")
+        return f"the replica on {host} does not work: {cause}", fix or "see the log of its node"
+    return None
+
+
+def _cut_link(statuses: Sequence[NodeStatus], replicas: Sequence[Replica]) -> tuple[str, str] | None:
+    """The same for two replicas that answer the primary, but not each other."""
+    by_id = {each.id: each for each in replicas if each.state is not ReplicaState.SILENT}
+    for status in statuses:
+        own = by_id.get(status.member.replica.replica) if status.member.replica else None
+        for other in (by_id[each.id] for each in rules.unheard(status.replicas, replicas) if each.silent_s >= _CUT_S):
+            if own is not None:
+                fix = f"mend the network between {own.address} and {other.address}, or their firewalls"
+                return f"the replica on {own.host} cannot reach that on {other.host}", fix
+    return None
 
 
 def missing_majority(status: NodeStatus) -> str:
@@ -86,7 +116,7 @@ def _verdict(
     if len(voters) == 1:
         text = f"host {voters[0].host} must not be lost: it has the only current replica of the store"
     else:
-        text = "no host with a replica may be lost now: no data would be lost, but runs would pause"
+        text = _AT_RISK
     return "store_at_risk", text, _repair(replicas, present, silent, why)
 
 

@@ -1,5 +1,7 @@
 """What people are told about the replicas of the store."""
 
+import pytest
+
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import Replica, ReplicaOffer, ReplicaState
@@ -62,6 +64,25 @@ def test_a_host_without_mongod_says_so():
 def test_a_living_host_whose_server_is_silent_points_to_the_firewall():
     found = replication_of([status(0, replicas(PRIMARY, SILENT, votes=1)), status(1)])
     assert "open 10.0.0.1:1 in the firewalls" in found.fix
+
+
+@pytest.mark.parametrize("state", [SILENT, CURRENT])
+def test_a_replica_on_a_full_disk_is_named_with_this_cause(state):
+    full = replace(status(2), replica_problem="its disk is full; make room")
+    found = replication_of([status(0, replicas(PRIMARY, CURRENT, state)), full])
+    assert (found.code, found.fix) == ("store_at_risk", "make room")
+    assert found.text.startswith("the replica on lab2 does not work: its disk is full; no host")
+
+
+@pytest.mark.parametrize(("silent_s", "is_named"), [(0.5, False), (5.0, True)])
+def test_a_cut_link_between_two_replicas_is_named(silent_s, is_named):
+    *heard, last = replicas(PRIMARY, CURRENT, SILENT)
+    one_sided = status(1, (*heard, replace(last, silent_s=silent_s)))
+    found = replication_of([status(0, replicas(PRIMARY, CURRENT, CURRENT)), one_sided])
+    assert (found.text.startswith("the replica on lab1 cannot reach that on lab2"), found.may_lose_host) == (
+        is_named,
+        not is_named,
+    )
 
 
 def test_hosts_of_one_name_are_told_apart_by_address():

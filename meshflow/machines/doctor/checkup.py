@@ -325,6 +325,8 @@ class Checkup:
         sites = [site for site in self._sites if site.address]
         place = sites.index(source) if source in sites else 0
         replicas = {each.id for status in self._statuses.values() for each in status.replicas}
+        ill = (each.member.replica for each in self._statuses.values() if each.replica_problem)
+        replicas -= {offer.replica for offer in ill if offer}  # Their nodes say why, and it is no firewall.
         targets = []
         for index, site in enumerate(sites):
             offer = site.member and site.member.replica
