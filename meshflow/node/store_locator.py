@@ -59,6 +59,7 @@ class StoreLocator:
         self._is_automatic = is_automatic(options.url)
         self._location = read_location(state) if self._is_automatic else Location()
         self._opened_generation, self._answered_generation = self._location.generation, 0
+        self._tidied_generation = 0
         self._is_failing = self._is_leaving = False
         self._opened_addresses: tuple[str, ...] = ()
         self._left: Path | None = None
@@ -245,8 +246,9 @@ class StoreLocator:
 
     def _take_runs_along(self, store: Store, location: Location) -> None:
         if self._left is None:
-            if location.generation:
+            if location.generation > self._tidied_generation:  # Only once, because the disk may hang by the next time.
                 self._moved()  # Removes the files that a killed move has left.
+                self._tidied_generation = location.generation
             return
         from meshflow.store.export import import_items
         from meshflow.store.sqlite_export import export_file

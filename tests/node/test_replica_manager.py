@@ -1,10 +1,13 @@
 """What a host says if it keeps no replica."""
 
+import os
 import socket
+import threading
+from contextlib import closing
 
 from meshflow.network.address import Address
 from meshflow.protocol.member import Member
-from meshflow.replication import manager
+from meshflow.replication import disk_watch, manager
 from meshflow.replication.folder import ReplicaFolder
 from meshflow.store.location import Location
 from tests.system.real_mesh import eventually
@@ -25,3 +28,19 @@ def test_a_host_says_so_if_another_one_has_the_replica_in_its_state_folder(tmp_p
     finally:
         own.close()
         taken.release()
+
+
+def test_a_write_that_hangs_is_reported_until_it_ends(tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_watch, "_PAUSE_S", 0.01)
+    os.mkfifo(file := tmp_path / "pipe")
+    with open(os.open(file, os.O_RDWR | os.O_NONBLOCK), "r+b", buffering=0) as pipe:
+        while pipe.write(b"x" * 4096):
+            pass
+        has_hung = threading.Event()
+        with closing(disk_watch.DiskWatch(file, lambda: True, has_hung.set)) as watch:
+            eventually(has_hung.is_set, "the hang is noticed")
+            assert watch.problem.startswith("its disk hangs")
+            (tmp_path / "plain").touch()
+            (tmp_path / "plain").replace(file)
+            pipe.read()
+            eventually(lambda: not watch.problem, "the disk works again")
