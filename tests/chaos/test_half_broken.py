@@ -79,7 +79,7 @@ def test_the_table_counts_restarts_and_the_rounds_in_which_the_host_was_named() 
 
 
 def test_only_what_status_says_is_wrong_now_names_a_host() -> None:
-    nodes = [{"name": name, "state": state} for name, state in (("a", "left"), ("a", "alive"), ("b", "suspect"))]
+    nodes = [{"name": name, "state": state} for name, state in (("a", "dead"), ("a", "alive"), ("b", "suspect"))]
     warnings = [{"code": "one_store_host", "text": "a keeps the store"}, {"code": "store_error", "text": "c cannot"}]
     assert [*complaints({"nodes": {"items": nodes}, "warnings": warnings})] == ["c cannot", "node b is suspect"]
 

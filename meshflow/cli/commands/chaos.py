@@ -196,4 +196,4 @@ def exit_code_of(problems: "Sequence[Problem]", *, is_broken_off: bool) -> ExitC
 
 def _format_problem(problem: "Problem") -> str:
     run = f", run {problem.run}" if problem.run else ""
-    return f"{problem.finding.value} in round {problem.round}{run}: {problem.text}"
+    return f"{problem.finding.value} in round {problem.round}{run}: {problem.text.splitlines()[0]}"

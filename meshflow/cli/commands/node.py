@@ -91,6 +91,7 @@ def node(
     if web_port is not None:
         check_packages()
     with started_early(), early_child(), ExitStack() as opened:
+        from meshflow.node.log_writer import logging_in_thread
         from meshflow.services.private_node import announce, exit_with_stdin
         from meshflow.workers import node_options, run_node
 
@@ -112,6 +113,7 @@ def node(
             only_logs=log_format == "json",
             **given,
         )
+        opened.enter_context(logging_in_thread())
         if until_eof:
             exit_with_stdin()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.

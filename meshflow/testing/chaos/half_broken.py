@@ -84,8 +84,8 @@ class HalfBrokenExperiment(ThreeHosts):
 
 
 def complaints(status: Mapping[str, Any]) -> Iterator[str]:
-    """What the JSON of `meshflow status` says is wrong. A node that a later one has replaced does not count."""
+    """What the JSON of `meshflow status` says is wrong. Nodes that have left or were replaced do not count."""
     yield from (each["text"] for each in status["warnings"] if each["code"] != _USUAL_WARNING)
-    nodes = status["nodes"]["items"]
+    nodes = [each for each in status["nodes"]["items"] if each["state"] != "left"]
     alive = {each["name"] for each in nodes if each["state"] == "alive"}
     yield from (f"node {each['name']} is {each['state']}" for each in nodes if each["name"] not in alive)
