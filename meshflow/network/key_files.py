@@ -15,11 +15,11 @@ Files always appear complete, and only their owner can read them.
 import os
 import stat
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 from meshflow.config.texts import BadText, to_text
 from meshflow.network.mesh_key import BadKey, MeshKey, UnsafeKeyFile, parse_key
-from meshflow.system.durable_files import name_first
 
 MAX_KEYS = 8
 """The maximum number of keys in a file. A change needs two keys, and each new connection needs one socket per key."""
@@ -78,7 +78,8 @@ def create_key_file(path: Path, keys: tuple[MeshKey, ...]) -> tuple[MeshKey, ...
     # read an incomplete file.
     temporary = _write_temporary(path, keys)
     try:
-        name_first(temporary, path)
+        with suppress(FileExistsError):
+            os.link(temporary, path)
     finally:
         os.unlink(temporary)
     return read_keys(path)

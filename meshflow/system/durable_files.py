@@ -29,16 +29,6 @@ def replace_file(path: Path, content: bytes) -> None:
         file.write(content)
 
 
-def name_first(draft: str | Path, path: Path) -> None:
-    """Give a complete file a further name, unless this exists. Of several processes only one succeeds, if the file
-    system has hard links."""
-    try:
-        os.link(draft, path)
-    except OSError:
-        if not os.path.lexists(path):
-            replace_file(path, Path(draft).read_bytes())
-
-
 def sync_folder(folder: Path) -> None:
     """Put the names in a folder on the disk. Some file systems cannot do this, and need not."""
     with suppress(OSError):

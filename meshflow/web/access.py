@@ -11,10 +11,12 @@ Invariants:
 import hashlib
 import hmac
 import ipaddress
+import os
 import re
 import secrets
 import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
@@ -25,7 +27,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshflow.config.texts import read_text
 from meshflow.errors import UsageError
-from meshflow.system.durable_files import name_first
 from meshflow.web.api import json_response
 from meshflow.web.problems import error_document
 
@@ -70,9 +71,9 @@ def persistent_token(path: Path) -> str:
     try:
         if not path.exists():
             path.parent.mkdir(0o700, parents=True, exist_ok=True)
-            with tempfile.NamedTemporaryFile("w", dir=path.parent) as new:
+            with tempfile.NamedTemporaryFile("w", dir=path.parent) as new, suppress(FileExistsError):
                 print(secrets.token_urlsafe(), file=new, flush=True)
-                name_first(new.name, path)  # If two pages start together, both read the same whole token.
+                os.link(new.name, path)  # If two pages start together, both read the same whole token.
         token = read_text(path).strip()
     except OSError as problem:
         raise UsageError(f"the token file {path} cannot be used: {problem.strerror}") from None

@@ -16,8 +16,6 @@ import pytest
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import StoreError, StoreUnavailable
-from meshflow.network.key_files import create_key_file
-from meshflow.network.mesh_key import make_key
 from meshflow.sources import source_files
 from meshflow.store import host_file
 from meshflow.store.sqlite import SqliteStore
@@ -166,14 +164,10 @@ def refuse(number: int):
     return refused
 
 
-def test_files_are_replaced_and_keys_are_made_without_hard_links(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_files_are_replaced_without_hard_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "link", refuse(errno.EPERM))
     refs = [save_file(text, "a.txt", volume_at(tmp_path)) for text in ("old", "new")]
     assert [load_file(ref) for ref in refs] == ["old", "new"]
-    first = create_key_file(tmp_path / "key", (make_key(),))
-    assert create_key_file(tmp_path / "key", (make_key(),)) == first
 
 
 @needs_root
