@@ -114,12 +114,13 @@ def test_a_host_that_half_works_harms_nobody_else(shell: RealMesh, fault: Fault,
 
 _FREEZER = """
 import sys, pathlib
-from meshflow.testing.lab.hosts import Lab
-with Lab(pathlib.Path(sys.argv[1])) as lab:
-    host = lab.add_host("only", disk_bytes=2**26, has_real_disk=True)
-    with host.frozen_disk():
-        print(host.start("touch", "file").pid, flush=True)
-        input()
+from meshflow.testing.chaos.faults import apply
+from meshflow.testing.chaos.hosts import Hosts
+from meshflow.testing.chaos.schedule import Fault
+with Hosts(pathlib.Path(sys.argv[1]), [("only", (), 0)], in_sandbox=True, has_real_disks=True) as hosts:
+    fault = apply(Fault.HANGING_DISK, [hosts.store], 0, print)
+    print(hosts.store.host.start("touch", "file").pid, flush=True)
+    input()
 """
 
 
@@ -134,7 +135,7 @@ def test_a_frozen_disk_is_thawed_when_the_experiment_is_killed(tmp_path: Path) -
         writer = int(experiment.stdout.readline())
         eventually(lambda: _text(Path(f"/proc/{writer}/comm")) == "touch\n" and state_of(writer) == "D", "it hangs")
         experiment.kill()
-    eventually(lambda: not is_running(writer), "the writer has ended")
+        eventually(lambda: not is_running(writer), "the writer has ended")
 
 
 @STRESS

@@ -339,20 +339,18 @@ def _outage(host: Host, probe: Callable[[], object]) -> _Pair:
 
 
 def _freeze(host: Host) -> _Pair:
-    frozen, probe = ExitStack(), host.folder / "written"
+    frozen = ExitStack()
     frozen.enter_context(host.host.frozen_disk())
-    writer = threading.Thread(target=probe.touch, name="hanging", daemon=True)
-    writer.start()
-    began = time.monotonic()
+    writer, began = host.host.start("touch", "written"), time.monotonic()
 
     def prove() -> Proof:
-        if not writer.is_alive():
+        if writer.poll() is not None:
             return False, f"a file could be written to the disk of {host.name}"
         return True, f"a write to the disk of {host.name} has not returned for {time.monotonic() - began:.1f} s"
 
     def heal() -> None:
         frozen.close()
-        writer.join()
+        writer.wait()
 
     return prove, heal
 

@@ -54,7 +54,7 @@ _FREEZE = """
 trap '' HUP INT TERM PIPE
 mountpoint -q "$1" && cd "$1" && fsfreeze --freeze . || exit
 echo frozen
-read line
+timeout 300 sh -c 'read line'
 fsfreeze --unfreeze .
 """
 
@@ -163,7 +163,8 @@ class Host:
         """In this block, all writes to its disk hang. This needs `has_real_disk`.
 
         A process that waits for a frozen disk cannot be killed. So a shell outside the lab thaws it when its pipe
-        closes, however this process ends.
+        closes, however this process ends, and at the latest after five minutes. No thread of this process may write to
+        the disk, because it would keep the pipe open.
         """
         if not self.has_real_disk:
             raise LabFailed(f"the host {self.name!r} has no disk that can be frozen")
