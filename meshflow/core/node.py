@@ -7,7 +7,7 @@ to itself do not leave this module, but are processed by the same code as all ot
 
 import random
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol, Unpack
 
 from meshflow.core.lifetime import Lifetime
@@ -16,6 +16,8 @@ from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.definitions import Definitions
 from meshflow.core.owner.owner import Owner
+from meshflow.core.standing import NO_STORE, MemberEvent, Standing
+from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.core.upkeep.schedules import Calendar
 from meshflow.core.upkeep.upkeep import Upkeep, UpkeepPurpose
 from meshflow.core.wall_clock import WallClock
@@ -24,8 +26,10 @@ from meshflow.core.worker.backlog import Spool
 from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
+from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls
-from meshflow.protocol.asks import OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
+from meshflow.protocol import wire
+from meshflow.protocol.asks import NodeRegistration, OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
 from meshflow.protocol.client_messages import (
@@ -43,8 +47,6 @@ from meshflow.protocol.events import (
     MemberDied,
     MemberJoined,
     MemberLeft,
-    MemberSuspected,
-    MemberUpdated,
     OutdatedRefused,
 )
 from meshflow.protocol.jobs import Job
@@ -59,6 +61,7 @@ from meshflow.protocol.messages import (
     Forfeited,
     Gossip,
     Holding,
+    MembershipMessage,
     Message,
     Offer,
     Output,
@@ -67,6 +70,7 @@ from meshflow.protocol.messages import (
     ProbeAck,
     ProbeNack,
     ProbeRequest,
+    Relayed,
     Report,
     Reports,
     ReportsAck,
@@ -86,7 +90,7 @@ from meshflow.protocol.requests import CreateRun
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 
-_MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
+_DIRECT = MembershipMessage | Relayed
 
 _REFUSED_S = 600.0
 """For this time the status names a refused node, unless its host has started a new one."""
@@ -151,7 +155,10 @@ class Node:
         self._watchers = Watchers()
         self._clients = Watchers()
         self._loopback: deque[Message] = deque()
-        self._upkeep = Upkeep(self.membership, self._asks, self._runs.names, settings, calendar, self.wall, now)
+        names, pulses = self._runs.names, self._runs.pulses
+        self._registry = NodeRegistry(self._asks, self.membership, names, pulses, settings.register_s, now)
+        self._standing = Standing(self.membership, self._registry, self._runs, now)
+        self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
         self._machines: tuple[Machine, ...] = (self.membership, self._upkeep, self.inventory)
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
@@ -174,6 +181,11 @@ class Node:
         effects = self._propagate(self.membership.update_self(now, resources=resources), now)
         self._refresh_members()
         return effects
+
+    def set_stuck(self, attempts: Mapping[Attempt, str], ailment: str = "") -> None:
+        """These attempts make no progress here, each for this cause. `ailment` is for the node's record, if its disk
+        is the cause."""
+        self._worker.stuck, self._standing.disk_ailment = attempts, ailment
 
     def drain(self, now: float) -> list[Effect]:
         """Accept no new jobs, return jobs that have not started, and let the others finish. Then `is_drained` is
@@ -234,6 +246,7 @@ class Node:
             self.replica_problem,
             refused=tuple(member for member, at in self._refused.values() if now < at + _REFUSED_S),
             builds=self.builds,
+            hindrances=self._standing.hindrances(now),
         )
 
     # --- input ---
@@ -243,11 +256,35 @@ class Node:
         match message:
             case Probe() | ProbeAck() | ProbeRequest() | ProbeNack() | Gossip() | Sync():
                 return self._propagate(self.membership.handle(sender, message, now), now)
+            case Relayed(target=target) if target != self.id:
+                return [Send(target, message)] if message.origin == sender and self._is_member(target) else []
             case _:
                 self._jobs_at = now
                 self.membership.note_contact(sender, now)
                 self._callers.note_contact(sender, now)
                 return self._handle_work(sender, message, now)
+
+    def unwrap(self, sender: NodeId, message: Message) -> tuple[NodeId, Message]:
+        """A received message as `handle` takes it: after a detour, the original and its origin."""
+        if not isinstance(message, _DIRECT):
+            self.membership.links.answered(sender)
+        elif isinstance(message, Relayed) and message.target == self.id and self._is_member(message.origin):
+            self.membership.links.expect(message.origin)  # The answers may need a detour too.
+            try:
+                return message.origin, wire.decode_message(message.data, len(message.data))
+            except PeerError:
+                return sender, message
+        return sender, message
+
+    def route(self, send: Send) -> Send:
+        """What the shell must send for this effect: a message to a helper, if the link to the receiver is cut."""
+        links = self.membership.links
+        if send.to not in self.membership.members or isinstance(send.message, _DIRECT):
+            return send
+        links.expect(send.to)
+        if (helper := links.detours.get(send.to)) is None:
+            return send
+        return Send(helper, Relayed(self.id, send.to, wire.encode_message(send.message, is_sound=True)))
 
     def _handle_work(self, sender: NodeId, message: Message, now: float) -> list[Effect]:
         match message:
@@ -276,7 +313,8 @@ class Node:
                 self._worker.acknowledged(sender, run, upto)
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._runs.dispatcher.demand(sender, granted, received, now)
-                return self._runs.on_holding(sender, attempts, now, answers)
+                stuck = [each for each in message.stuck if each[1] != NO_STORE or self._standing.is_steady(now)]
+                return self._runs.on_holding(sender, attempts, now, answers, stuck)
             case Cancel(attempts=attempts):
                 return self._worker.cancel(attempts)
             case Stopping(run=run):
@@ -344,11 +382,14 @@ class Node:
     def answered(self, token: int, answers: Sequence[object], now: float) -> list[Effect]:
         """The store has performed the requests of an Ask."""
         self._jobs_at = now
+        self._standing.store_answered(now)
         purpose = self._asks.take(token)
         match purpose:
             case None:
                 return []
             case _ if isinstance(purpose, UpkeepPurpose):
+                if self._runs.pulses.is_wanted and isinstance(purpose, NodeRegistration):
+                    self._runs.rescan(now)
                 effects, addresses = self._upkeep.answered(purpose, answers, now)
                 return effects + self.membership.contact(addresses)
             case RelayedRequest(to=to, number=number):
@@ -449,6 +490,7 @@ class Node:
         for machine in self._machines:
             if now >= machine.deadline():
                 effects += self._propagate(machine.flush(now), now)
+        effects += self._update_standing(now)
         if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)
         if self.lifetime is not None:
@@ -460,8 +502,25 @@ class Node:
 
     def deadline(self) -> float:
         """When `flush` is next due without any input; `math.inf` for never."""
-        due = min(self._jobs_at, *[machine.deadline() for machine in self._machines])
+        due = min(self._jobs_at, self._standing.deadline(), *[machine.deadline() for machine in self._machines])
         return due if self.lifetime is None or self.is_cut else min(due, self.lifetime.deadline())
+
+    def _update_standing(self, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        if self._runs.stand_back(self._registry.stands_back, now):
+            self._jobs_at = now
+        for node in self._standing.update(now):
+            self._jobs_at = now
+            self._refresh_members()
+            effects += self._runs.node_gone(node, now)
+        if (ailment := self._standing.ailment) != self.membership.me.ailment:
+            effects += self._propagate(self.membership.update_self(now, ailment=ailment), now)
+            self._worker.ailment = ailment if ailment == NO_STORE else ""
+            self._refresh_members()
+            for member in self.membership.nodes():  # The link to the store may be cut.
+                if ailment and member.has_store and not self.membership.me.has_store:
+                    self.membership.links.expect(member.id)
+        return effects
 
     def _flush_jobs(self, now: float) -> list[Effect]:
         """Flush runs and tasks, which exchange many messages. Their deadlines are only updated here, because this
@@ -479,6 +538,7 @@ class Node:
             effects += self.perform(self._worker.flush(now))
             is_over = not self._loopback
         self._jobs_at = min(self._runs.deadline(), self._worker.deadline())
+        self._registry.note_runs(self._runs.has_runs, now)
         return effects
 
     # --- inside ---
@@ -497,7 +557,9 @@ class Node:
     def _propagate(self, effects: Sequence[Effect], now: float) -> list[Effect]:
         """Inform the other machines about the events of membership."""
         result: list[Effect] = []
-        if any(isinstance(effect, Emit) and isinstance(effect.event, _MemberEvent) for effect in effects):
+        events = [each.event for each in effects if isinstance(each, Emit) and isinstance(each.event, MemberEvent)]
+        spared = [event.member.id for event in events if self._standing.spares(event, now)]
+        if events:
             self._refresh_members()
         for effect in effects:
             result.append(effect)
@@ -514,7 +576,8 @@ class Node:
                     self._worker.owner_gone(member.id, now)
                     self._watchers.forget(member.id)
                     has_cut = member.is_guest and member.status is Status.LEFT
-                    result += self._runs.node_gone(member.id, now, member if has_cut else None)
+                    if member.id not in spared:
+                        result += self._runs.node_gone(member.id, now, member if has_cut else None)
                 case _:
                     pass
         return result
@@ -531,7 +594,7 @@ class Node:
             self._worker.owner_gone(owner, now)
 
     def _refresh_members(self) -> None:
-        self._runs.set_members(self.membership.nodes())
+        self._runs.set_members(self._standing.members)
         self._worker.has_hosts = self._runs.dispatcher.has_hosts
 
     def _watch(self, sender: NodeId, watch: Watch, now: float) -> list[Effect]:

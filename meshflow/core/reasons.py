@@ -219,6 +219,10 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
     """Why a task waits that is ready."""
     reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
+    if reason.code == "starting" and task.reason:  # It avoids the node of its last attempt.
+        other = of_needs(task.queue, task.needs, subject, [n for n in nodes if n.name != task.node], task.queued_at)
+        if other.code in ("slots_busy", "resource_busy"):
+            return replace(other, text=f"{other.text}; it avoids {task.node}, where its last attempt has failed")
     if not task.at_most_once or DURATION in amounts_of(task.needs):
         return reason
     permanent = [node._replace(pools=()) for node in nodes if not node.is_guest]

@@ -16,12 +16,14 @@ from meshflow.protocol.member import Destination
 from meshflow.protocol.structs import replace
 from meshflow.store.remote import AskTooLarge
 
+_POLL_S = 0.5
+
 
 class StoreCalls:
     """Sends requests to one node at a time, over a ClientConnection that is kept while that node answers. `keys`
     returns the keys of the mesh, and is called for each new ClientConnection. `timeout_s` is the maximum time for an
     answer. It must be long enough to transfer `max_message_bytes` on the slowest link. `mesh` is the name of the
-    caller's mesh."""
+    caller's mesh. `detour` returns the address of a node that passes requests on to a holder whose link is cut."""
 
     def __init__(
         self,
@@ -29,7 +31,9 @@ class StoreCalls:
         settings: TransportSettings | None = None,
         timeout_s: float = 10.0,
         mesh: str = "",
+        detour: Callable[[Destination], Destination | None] = lambda _: None,
     ) -> None:
+        self._detour = detour
         self._keys = keys
         self._settings = settings or TransportSettings()
         self._timeout_s = timeout_s
@@ -62,13 +66,16 @@ class StoreCalls:
         raise StoreUnavailable(f"no answer from '{holder}' within {self._timeout_s:g} s")
 
     def _ask(self, holder: Destination, ask: StoreAsk) -> StoreAnswers | None:
-        connection = self._connection_to(holder)
-        connection.send(replace(ask, is_borrowed=True, mesh=self._mesh))
+        helper = self._detour(holder)
+        connection = self._connection_to(helper or holder)
+        connection.send(replace(ask, is_borrowed=helper is None, mesh=self._mesh))
         deadline = time.monotonic() + self._timeout_s
         while (left_s := deadline - time.monotonic()) > 0:
-            match connection.receive(left_s):
+            match connection.receive(min(left_s, _POLL_S)):
                 case StoreAnswers(number=ask.number) as answers:
                     return answers
+                case None if helper is None and self._detour(holder) is not None:
+                    return self._ask(holder, ask)
         return None
 
     def _connection_to(self, holder: Destination) -> ClientConnection:

@@ -27,6 +27,7 @@ from meshflow.network.transport import Transport
 from meshflow.node.inspectors import Inspectors
 from meshflow.node.key_manager import KeyManager
 from meshflow.node.share import Share
+from meshflow.node.stalls import Stalls
 from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
@@ -143,7 +144,8 @@ class NodeLoop:
         self._reads_after_flush: dict[tuple[Attempt, int], GetField] = {}
         self._asks: list[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]] = []
         """The requests of the core to the store in this turn. They are sent together, for one commit."""
-        self._fetching: dict[Attempt, None] = {}
+        self._stalls = Stalls()
+        self._fetching: dict[Attempt, Job] = {}
         """The attempts whose large inputs are still being fetched."""
 
     def start(self, seeds: Sequence[str], slots: int) -> None:
@@ -232,6 +234,8 @@ class NodeLoop:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
             self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
+            stuck = self._stalls.find(self._supervisor.pids, self._fetching, self._blobs.exchange.crawling, now)
+            self.node.set_stuck(stuck, self._stalls.ailment)
             for poll in self.pollers:
                 poll()
         self._perform(self.node.flush(now))
@@ -270,7 +274,8 @@ class NodeLoop:
         of life, which are answered and change nothing."""
         now = self._now()
         needs_turn = False
-        for sender, message in self.transport.receive(_RECEIVE_LIMIT):
+        for received in self.transport.receive(_RECEIVE_LIMIT):
+            sender, message = self.node.unwrap(*received)
             if isinstance(message, AskKeys | UseKeys):
                 self.keys.handle(sender, message)
                 continue
@@ -300,9 +305,10 @@ class NodeLoop:
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in self.node.perform(effects):
             match effect:
-                case Send(to=to, message=message):
-                    if not self.transport.send(to, message) and not self.transport.has_route_to(to):
-                        self.node.send_failed(to)
+                case Send():
+                    send = self.node.route(effect)
+                    if not self.transport.send(send.to, send.message) and not self.transport.has_route_to(send.to):
+                        self.node.send_failed(send.to)
                 case SendTo(address=address, message=message):
                     self.transport.send_to(address, message)
                 case Ask(token=token, requests=requests, then=then):
@@ -390,7 +396,7 @@ class NodeLoop:
                 self.node.reported(Returned(job.attempt, lacks=found.keys), self._now())
                 self._wake()
 
-        self._fetching[job.attempt] = None
+        self._fetching[job.attempt] = job
         self._blobs.get(job, fetched)
 
     def _compare(self, to: NodeId, question: AskFit) -> None:

@@ -247,7 +247,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
 
     def borrow() -> Store:
-        calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh)
+        calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh, detour=partial(_detour, node))
         return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds)))
 
     def storage(on_state: Callable[[str], None]) -> StoreThread:
@@ -406,6 +406,13 @@ def _holders(node: Node, join: Sequence[str]) -> list[Destination]:
     seeds = tuple(seed for seed in map(str, map(parse_address, join)) if seed not in borrowers)
     # The first that answers comes first, because each address that drops packets would take seconds.
     return [Endpoints(None, seeds), *seeds] if len(seeds) > 1 else [*seeds]
+
+
+def _detour(node: Node, holder: Destination) -> Destination | None:
+    """The member that passes messages on to this one; None: no helper is needed."""
+    members, detours = node.membership.members, dict(node.membership.links.detours)
+    pairs = [(members.get(peer), members.get(helper)) for peer, helper in detours.items()]
+    return next((helper.destination for peer, helper in pairs if peer and helper and peer.destination == holder), None)
 
 
 async def _stay_registered(

@@ -1,5 +1,7 @@
 """Messages between clients and nodes. Nodes send some of them to each other too. Part of `messages.py`."""
 
+from typing import NamedTuple
+
 from meshflow.ids import RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.member import Member
@@ -78,6 +80,16 @@ class OpenCalls(Struct, tag=78):
     """Whether only nodes on the client's host can run them."""
 
 
+class Hindrance(NamedTuple):
+    """Something that a node has found wrong with another one."""
+
+    code: str
+    """`deaf`, `cut_off`, `cut_link` or `failing` (`views/hindrances.py`)."""
+    node: str
+    """The name of the other node."""
+    detail: str
+
+
 class NodeStatus(Struct, tag=24):
     """The current state of a node, for users and tools."""
 
@@ -116,6 +128,7 @@ class NodeStatus(Struct, tag=24):
     """The outdated nodes that have lately tried to join."""
     builds: tuple[tuple[Attempt, str], ...] = ()
     """Those of `running` that wait for their environment, each with the name of this."""
+    hindrances: tuple[Hindrance, ...] = ()
 
 
 class Drain(Struct, tag=25):

@@ -44,6 +44,8 @@ class MemberDied(Struct):
     """A member was declared dead. Its attempts are queued again, and other nodes claim its runs."""
 
     member: Member
+    has_crashed: bool = False
+    """Whether its host has closed its connections, or another node has its address. Otherwise it is only silent."""
 
 
 class MemberLeft(Struct):

@@ -90,6 +90,8 @@ class Member(Struct, tag=46):
     """The other numeric addresses of its host, if it listens on all interfaces. The port is that of `address`."""
     software: str = ""
     """A digest of the packages that it had at its start (`software.py`)."""
+    ailment: str = ""
+    """What keeps it from working, for people; it follows its name in a sentence. Empty: it is well."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -101,6 +101,14 @@ class Sync(Struct, tag=6):
     one."""
 
 
+class Relayed(Struct, tag=38):
+    """An encoded message from `origin` to `target`, which a third node passes on because their link is cut."""
+
+    origin: NodeId
+    target: NodeId
+    data: bytes
+
+
 MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 
 
@@ -285,6 +293,8 @@ class Holding(Struct, tag=12):
     received: int
     answers: RunId | None = None
     """The run of the Owned message that this answers; None: this is not an answer."""
+    stuck: tuple[tuple[Attempt, str], ...] = ()
+    """Those that would end sooner on another host, each with the cause."""
 
 
 class Cancel(Struct, tag=13):
@@ -346,6 +356,7 @@ Message = (
     | ProbeNack
     | Gossip
     | Sync
+    | Relayed
     | Offer
     | Demand
     | Wanted

@@ -229,6 +229,8 @@ class TaskEnded(Struct, tag=62):
     memory, or a guest has cut it (LOST), and the next one needs this. Empty: nothing changes."""
     is_interrupted: bool = False
     """With `retry`: whether it counts towards the `resumes` of its task, and not as a loss."""
+    is_excused: bool = False
+    """With `retry`: the task is not to blame, so this counts neither among its retries nor among its losses."""
 
 
 class PackStarted(Struct, tag=74):

@@ -8,6 +8,8 @@ A *native value* is None, bool, int (64 bit), float, str, bytes, datetime (UTC, 
 a dict of str to native value, or `Pickled`. Users can read all of these with a MongoDB client, except `Pickled`.
 """
 
+from enum import IntEnum
+
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.structs import Struct
@@ -255,6 +257,17 @@ class ReadOutput(Struct, tag=104):
     attempt: int | None = None
 
 
+class Reach(IntEnum):
+    """From where a node gets messages."""
+
+    NONE = 0
+    """From nowhere, although it has never had any from the nodes that it was to join, or needs their store."""
+    ALONE = 1
+    HOST = 2
+    """Only from nodes of its own host."""
+    MESH = 3
+
+
 class RegisterNode(Struct, tag=105):
     """Add a node to the list in which others look for peers. Answer: True."""
 
@@ -263,6 +276,7 @@ class RegisterNode(Struct, tag=105):
     """Empty if the node has left."""
     seen_at: float
     name: str = ""
+    reach: Reach = Reach.MESH
 
 
 class ForgetNode(Struct, tag=106):

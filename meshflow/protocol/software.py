@@ -21,6 +21,9 @@ PYTHON_PACKAGE = "Python"
 ABOUT_PACKAGES = "packages: "
 """The beginning of the notes about fits in the log of a run."""
 
+ABOUT_HOSTS = "hosts: "
+"""The same for the notes about nodes that fail tasks."""
+
 _MAX_NAMED = 4
 
 

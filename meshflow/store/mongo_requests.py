@@ -46,6 +46,7 @@ from meshflow.protocol.requests import (
     PauseRun,
     PutBlob,
     PutFile,
+    Reach,
     ReadLog,
     ReadOutput,
     Refused,
@@ -234,8 +235,9 @@ class MongoRequests:
                 return self._remove_document(run)
             case ReadOutput():
                 return self._read_output(request)
-            case RegisterNode(node, address, seen_at, name):
-                self._nodes.put({"_id": node, "address": address, "seen_at": seen_at, "name": escape_surrogates(name)})
+            case RegisterNode(node, address, seen_at, name, reach):
+                fields = {"address": address, "seen_at": seen_at, "name": escape_surrogates(name), "reach": int(reach)}
+                self._nodes.put({"_id": node, **fields})
                 return True
             case ForgetNode(node):
                 self._nodes.update({"_id": node}, {"$set": {"address": ""}})
@@ -445,4 +447,5 @@ def _checked(record: RunRecord) -> RunRecord:
 
 
 def _node_of(doc: Bson) -> RegisterNode:
-    return RegisterNode(NodeId(doc["_id"]), doc["address"], doc["seen_at"], doc.get("name", ""))
+    reach = Reach(doc.get("reach", Reach.MESH))
+    return RegisterNode(NodeId(doc["_id"]), doc["address"], doc["seen_at"], doc.get("name", ""), reach)

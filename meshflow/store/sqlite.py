@@ -38,6 +38,7 @@ from meshflow.protocol.requests import (
     PauseRun,
     PutBlob,
     PutFile,
+    Reach,
     ReadLog,
     ReadOutput,
     Refused,
@@ -278,9 +279,9 @@ class _Session:
                 self._change("UPDATE nodes SET address = '' WHERE node = ?", node)
                 return True
             case ListNodes(since):
-                columns = "node, address, seen_at, name"
+                columns = "node, address, seen_at, name, reach"
                 rows = self._select(f"SELECT {columns} FROM nodes WHERE seen_at >= ? ORDER BY node", since)
-                return tuple(RegisterNode(NodeId(node), *more) for node, *more in rows)
+                return tuple(RegisterNode(NodeId(row[0]), row[1], row[2], row[3], Reach(row[4])) for row in rows)
             case RemoveRun(run, output_only, ended_at):
                 return self._removals.remove_output(run) if output_only else self._removals.remove(run, ended_at)
             case RemoveOrphans():
@@ -421,9 +422,9 @@ class _Session:
 
     def _register(self, entry: RegisterNode) -> bool:
         return self._change(
-            "INSERT INTO nodes (node, address, seen_at, name) VALUES (?, ?, ?, ?) ON CONFLICT (node) DO UPDATE"
-            " SET address = excluded.address, seen_at = excluded.seen_at, name = excluded.name",
-            *(entry.node, entry.address, entry.seen_at, escape_surrogates(entry.name)),
+            "INSERT INTO nodes (node, address, seen_at, name, reach) VALUES (?1, ?2, ?3, ?4, ?5)"
+            " ON CONFLICT (node) DO UPDATE SET address = ?2, seen_at = ?3, name = ?4, reach = ?5",
+            *(entry.node, entry.address, entry.seen_at, escape_surrogates(entry.name), entry.reach),
         )
 
 

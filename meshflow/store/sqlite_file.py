@@ -6,8 +6,8 @@ Invariants:
 2. A file of another program, a damaged file, or a file of a later MeshFlow is refused and not changed.
 3. The version of the schema is `PRAGMA user_version`. It only increases, by one migration at a time, in one
    transaction.
-4. The column `start_at` and its index do not count as a version, so that nodes of version 0.1.0 can share the file.
-   These leave the column empty, which only makes a run count as due.
+4. The columns `start_at` and `reach` do not count as a version, so that older nodes can share the file. These leave
+   them as they are, which only makes a run count as due, and a node as well connected.
 """
 
 import os
@@ -20,6 +20,7 @@ from pathlib import Path
 from meshflow.errors import PeerError, StoreError, StoreUnavailable
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import Reach
 from meshflow.store.host_file import check_host
 from meshflow.store.lock_holder import describe_lock_holders
 from meshflow.store.rules import OPEN_STATES
@@ -166,6 +167,11 @@ def _prepare(
         _migrate(connection, path, migrations)
     if not _has_start_times(connection):
         _add_start_times(connection)
+    if not _has_reach(connection):
+        connection.execute("BEGIN IMMEDIATE")
+        if not _has_reach(connection):  # Another process may have added it first.
+            connection.execute(f"ALTER TABLE nodes ADD COLUMN reach INTEGER NOT NULL DEFAULT {Reach.MESH.value}")
+        connection.execute("COMMIT")
 
 
 def _version_of(connection: sqlite3.Connection, path: Path, known: int) -> int:
@@ -214,6 +220,10 @@ def _migrate(connection: sqlite3.Connection, path: Path, migrations: Sequence[Se
         ValueFiles(path).set_aside()
     connection.execute(f"PRAGMA user_version = {len(migrations)}")
     connection.execute("COMMIT")
+
+
+def _has_reach(connection: sqlite3.Connection) -> bool:
+    return any(column[1] == "reach" for column in connection.execute("PRAGMA table_info(nodes)").fetchall())
 
 
 def _has_start_times(connection: sqlite3.Connection) -> bool:

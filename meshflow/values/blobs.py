@@ -21,6 +21,7 @@ from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.effects import Send
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import part_of, value_key
 from meshflow.protocol.member import Status
@@ -238,9 +239,14 @@ class Blobs:
         gateways = (each.id for each in self._node.membership.nodes() if each.has_store and each.further_hosts)
         return next((each for each in gateways if each != node), NO_NODE)
 
+    def has_detour(self, node: NodeId) -> bool:
+        """Whether messages reach this node only through another one."""
+        return node in self._node.membership.links.detours
+
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""
-        self._transport.send(node, message)
+        routed = self._node.route(Send(node, message))
+        self._transport.send(routed.to, routed.message)
 
     # --- inside ---
 

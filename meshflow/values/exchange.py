@@ -3,8 +3,8 @@
 On the same host, the holder sends the file itself (`handover.py`). From another host, the value is fetched over a
 separate TCP connection (`ticket_port.py`), or from a node that has copied it (`fanout.py`). If that port cannot be
 reached, the holder saves the value in the store. Calls do without the store: their values then come as *pieces* in
-messages, and so do those of a client, which has no port. If the holder itself cannot be reached, a node with the store
-and with several networks fetches the value and passes it on.
+messages, and so do those of a client, which has no port, and those behind a cut link. If the holder itself cannot be
+reached, a node with the store and with several networks fetches the value and passes it on.
 
 Invariants:
 1. Every request gets an answer: it is repeated as long as the holder exists, and then the value is searched elsewhere.
@@ -13,6 +13,7 @@ Invariants:
 
 import asyncio
 import socket
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -44,6 +45,9 @@ _WINDOW_BYTES = 8 * _PIECE_BYTES
 _SILENT_ASKS = 5
 """Pieces are requested again after this number of pauses without one, for each value that shares the link."""
 
+_CRAWL_ASKS, _CRAWL_BYTES = 6, 1_000_000
+"""Blobs *crawl* if all together have brought less than this within this number of pauses."""
+
 _CLOSED_S = 600.0
 """For this time, a port that could not be reached is not tried again."""
 
@@ -71,6 +75,9 @@ class ExchangeHost(Protocol):
 
     def gateway_to(self, node: NodeId) -> NodeId:
         """A node that may reach this one by another network; empty: there is none, or none is needed."""
+
+    def has_detour(self, node: NodeId) -> bool:
+        """Whether messages reach this node only through another one."""
 
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""
@@ -100,6 +107,9 @@ class _BlobRequest(Struct, frozen=False):
     """The end of the pieces that were requested."""
     followers: dict[tuple[NodeId, int], AskBlob] = field(default_factory=dict)
     """The requests of others for this blob, which are answered when it is here."""
+
+    sizes: deque[int] = field(default_factory=lambda: deque(maxlen=_CRAWL_ASKS + 1))
+    """The bytes that had arrived at each of the last pauses."""
 
     @property
     def is_arriving(self) -> bool:
@@ -136,6 +146,14 @@ class Exchange:
     def is_idle(self) -> bool:
         """Whether nothing is being fetched, and nobody waits for a turn."""
         return not self._requests and self._fanout.is_idle
+
+    @property
+    def crawling(self) -> list[str]:
+        """The keys of the blobs that arrive so slowly that a link must be at fault."""
+        arriving = [each for each in self._requests.values() if each.sizes]
+        if sum(each.sizes[-1] - each.sizes[0] for each in arriving) >= _CRAWL_BYTES:
+            return []
+        return [each.key for each in arriving if len(each.sizes) > _CRAWL_ASKS]
 
     def close(self) -> None:
         """End all transfers, and start no more."""
@@ -196,6 +214,11 @@ class Exchange:
         if is_gone:
             self._complete(number, None)
             return
+        if request.connection is not None and self._node.has_detour(request.holder):
+            self._turn_to(number, request.holder)
+            return
+        if received_bytes := request.connection.received_bytes + 1 if request.connection else len(request.file or b""):
+            request.sizes.append(received_bytes)
         request.ask_count += 1
         may_detour = is_overdue and not (request.origin or request.is_for_store)
         if may_detour and (gateway := self._node.gateway_to(request.holder)):
@@ -208,7 +231,8 @@ class Exchange:
         request.retry_timer = self._loop.call_later(_RETRY_S, self._ask, number)
 
     def _wants_pieces(self, request: _BlobRequest) -> bool:
-        return is_calls(request.run) and self._loop.time() < self._closed_until.get(request.holder, 0.0)
+        is_closed = is_calls(request.run) and self._loop.time() < self._closed_until.get(request.holder, 0.0)
+        return is_closed or self._node.has_detour(request.holder)
 
     def _send_ask(self, number: int, request: _BlobRequest, start: int) -> None:
         how = (request.is_for_store, request.is_offered, request.origin, request.is_flexible, start)
@@ -218,6 +242,7 @@ class Exchange:
         """Begin again, with this node."""
         request = self._requests[number]
         request.end()
+        request.sizes.clear()
         request.origin = request.origin if holder == request.holder else NO_NODE
         request.holder, request.connection, request.file, request.ask_count = holder, None, None, 0
         self._ask(number)

@@ -40,6 +40,7 @@ class Connection:
     """The connection of one transfer. With `peer`, it already exists. Otherwise, `_connect` creates it."""
 
     def __init__(self, peer: socket.socket | None = None) -> None:
+        self.received_bytes = 0
         self._peer = peer
         self._is_aborted = False
 
@@ -93,6 +94,7 @@ class Connection:
                     into.append(piece[: cipher.decrypt_into(nonce, sealed[:end], None, piece[:size])])
                 except InvalidTag as problem:
                     raise CorruptData("a piece is damaged") from problem
+                self.received_bytes += size
 
     def _connect(self, peer: socket.socket, place: tuple[Any, ...]) -> None:
         """Begin to connect, without waiting. The first write waits until the connection exists, and can be

@@ -106,8 +106,19 @@ def find_problems(
         *(_several_stores(living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
+        *hindered_nodes(reports),
         *node_problems(reports),
     ]
+
+
+def hindered_nodes(reports: Sequence[NodeReport]) -> list[Problem]:
+    """The nodes that half work."""
+    statuses = [report.status for report in reports if report.status is not None]
+    if not any(status.hindrances or any(each.ailment for each in status.members) for status in statuses):
+        return []
+    from meshflow.views.hindrances import hindered  # Every client imports this module.
+
+    return [Problem(each.code, each.text, each.fix) for each in hindered(statuses)]
 
 
 def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:

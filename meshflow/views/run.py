@@ -53,7 +53,7 @@ from meshflow.protocol.records import (
     Usage,
     ValuesLost,
 )
-from meshflow.protocol.software import ABOUT_PACKAGES
+from meshflow.protocol.software import ABOUT_HOSTS, ABOUT_PACKAGES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
@@ -404,7 +404,7 @@ class RunView:
             case RunEnded():
                 return self._end_dag(dag, entry, at)
             case Noted(text=text, task=index):
-                dag.misfits += [text.removeprefix(ABOUT_PACKAGES)] if text.startswith(ABOUT_PACKAGES) else []
+                dag.misfits += [text.partition(": ")[2]] if text.startswith((ABOUT_PACKAGES, ABOUT_HOSTS)) else []
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]
@@ -564,7 +564,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         task.first_started_at = task.first_started_at or task.started_at
     if entry.retry and entry.needs:
         task.needs, task.raises = entry.needs, task.raises + (entry.state is not State.LOST)
-    elif entry.retry and entry.state is State.FAILED:
+    elif entry.retry and entry.state is State.FAILED and not entry.is_excused:
         task.failures += 1
         task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
     if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None and not _goes_on(dag, entry):

@@ -18,7 +18,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Message, Owned, Reports, RunOpen, Signal, SignalAnswer, Work
 from meshflow.protocol.records import Batch, Entry, RunRecord, State, Value
-from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, ReadLog, Request, UpdateRun
+from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, ReadLog, RegisterNode, Request, UpdateRun
 from meshflow.store.memory import MemoryStore
 from tests.core.builders import ANN, ME, RUN, WF, dag, definition, finished, member, workflow, workflow_record
 
@@ -76,6 +76,7 @@ class Owning:
             0.0,
         )
         self.runs.set_members(members or (member(me), member(ANN, queues=("task",))))
+        self.runs.pulses.observe((), RegisterNode(me, "sim://me", WALL_OFFSET_S))
         self.waiting: list[Ask] = []
         """What was asked and not answered."""
         self.sent: list[Send] = []

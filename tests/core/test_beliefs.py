@@ -106,7 +106,7 @@ def test_new_id_at_known_address_replaces_old_member_on_direct_contact() -> None
     new = member(CAT, address=member(BOB).address)
     effects = me.handle(CAT, Sync(1, (new,)), 1.0)
     assert effects == [
-        Emit(MemberDied(member(BOB, status=Status.DEAD))),
+        Emit(MemberDied(member(BOB, status=Status.DEAD), has_crashed=True)),
         Forget(BOB),
         Emit(MemberJoined(new)),
     ]
@@ -287,7 +287,7 @@ def test_death_verdict_on_recently_heard_member_is_accepted_after_disconnect() -
     me = machine(ANN, BOB)
     me.note_contact(BOB, 0.9)
     me.disconnected(BOB, 0.95)
-    assert events(me.handle(ANN, gossip(dead(BOB)), 1.0)) == [MemberDied(member(BOB, status=Status.DEAD))]
+    assert events(me.handle(ANN, gossip(dead(BOB)), 1.0)) == [MemberDied(member(BOB, status=Status.DEAD), True)]
 
 
 def test_verdict_from_dead_member_is_ignored() -> None:

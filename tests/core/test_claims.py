@@ -17,7 +17,7 @@ from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Claimed, Entry, Noted, RunEnded, RunRecord, State, Stop
-from meshflow.protocol.requests import Append, GetBlob, LoadRun, ReadLog, UpdateRun
+from meshflow.protocol.requests import Append, GetBlob, LoadRun, ReadLog, RegisterNode, UpdateRun
 from tests.core.builders import ANN, BOB, ME, RUN, WF, dag_record, member, workflow, workflow_record
 
 WALL = 2000.0
@@ -43,6 +43,7 @@ class Stored:
 def claims(*members: Member) -> Claims:
     made = Claims(ME, ClaimSettings(settle_s=1.0), PendingAsks(), Stored(), started_at=0.0)
     made.set_members(members or (member(ME),))
+    made.pulses.observe((), RegisterNode(ME, "sim://me", WALL))
     return made
 
 
@@ -151,13 +152,13 @@ def test_new_node_takes_over_immediately_from_owner_it_saw_die() -> None:
     made = claims()
     driven = workflow_record(owner=DEAD, epoch=1)
     assert made.consider(driven, None, now=0.9) == []
-    made.node_gone(DEAD, now=0.9)
+    made.pulses.note_end(DEAD)
     assert made.consider(driven, None, now=0.9) == reading()
 
 
 def test_run_of_rejoined_owner_is_not_taken_over() -> None:
     made = claims()
-    made.node_gone(ANN, now=0.5)
+    made.pulses.note_end(ANN)
     made.set_members(ALL)
     assert made.consider(workflow_record(owner=ANN, epoch=1), None, now=0.6) == []
 

@@ -246,7 +246,7 @@ def test_peer_disconnected_from_two_nodes_is_declared_dead_quickly() -> None:
     assert events(effects) == [MemberSuspected(member(BOB, status=Status.SUSPECT))]
     assert (BOB, gossip(suspect(BOB, ME, ANN, cut_off=(ME, ANN)))) in sent(effects, Gossip)
     assert events(me.flush(0.40)) == []
-    assert events(me.flush(0.42)) == [MemberDied(member(BOB, status=Status.DEAD))]
+    assert events(me.flush(0.42)) == [MemberDied(member(BOB, status=Status.DEAD), has_crashed=True)]
 
 
 def test_peer_disconnected_from_one_node_gets_full_suspicion_timeout() -> None:
@@ -255,7 +255,7 @@ def test_peer_disconnected_from_one_node_gets_full_suspicion_timeout() -> None:
     me.handle(CAT, ProbeNack(1), 0.1)
     me.flush(0.16)
     assert events(me.flush(12.0)) == []
-    assert events(me.flush(12.2)) == [MemberDied(member(BOB, status=Status.DEAD))]
+    assert events(me.flush(12.2)) == [MemberDied(member(BOB, status=Status.DEAD), has_crashed=True)]
 
 
 def test_own_disconnect_suffices_for_quick_death_when_no_witness_is_left() -> None:

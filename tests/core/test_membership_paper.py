@@ -88,8 +88,15 @@ def test_recently_heard_member_is_not_pinged() -> None:
     """Ours: it would say no more than what it has said."""
     me = machine(ANN)
     at, _, _ = next_probe(me)
-    me.note_contact(ANN, at + 0.1)
+    me.handle(ANN, gossip(), at + 0.1)
     assert next_probe(me)[0] == pytest.approx(at + 3), "after two periods of silence, when its turn comes"
+
+
+def test_messages_about_work_do_not_show_that_this_node_is_heard() -> None:
+    me = machine(ANN)
+    at, _, _ = next_probe(me)
+    me.note_contact(ANN, at + 0.1)
+    assert next_probe(me)[0] == pytest.approx(at + 1)
 
 
 def test_swim_3_1_without_an_ack_k_others_are_asked_to_ping_the_target() -> None:

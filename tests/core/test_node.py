@@ -32,7 +32,16 @@ from meshflow.protocol.messages import (
     Work,
 )
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import AskStop, CreateRun, ForgetNode, ListNodes, LoadRun, RegisterNode, WriteOutput
+from meshflow.protocol.requests import (
+    AskStop,
+    CreateRun,
+    ForgetNode,
+    ListNodes,
+    LoadRun,
+    Reach,
+    RegisterNode,
+    WriteOutput,
+)
 from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag_record, finished, member
 from tests.core.noding import Noding
 from tests.core.owning import WALL_OFFSET_S
@@ -170,7 +179,7 @@ def test_node_registers_periodically_with_one_request_in_flight() -> None:
     noding.settle()
     assert registered(9.9) == []
     assert noding.node.deadline() <= 10.0
-    assert registered(10.0) == [RegisterNode(ME, "sim://me", 10.0 + WALL_OFFSET_S, "me's")]
+    assert registered(10.0) == [RegisterNode(ME, "sim://me", 10.0 + WALL_OFFSET_S, "me's", Reach.ALONE)]
     assert registered(20.0) == []
 
 

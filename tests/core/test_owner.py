@@ -368,6 +368,7 @@ def test_new_node_claims_runs_immediately_when_it_sees_owner_die() -> None:
     owning.submit(owner=BOB, epoch=0)
     owning.settle(0.2)
     owning.runs.set_members([member(ME)])
+    owning.runs.pulses.note_end(BOB)
     owning.do(owning.runs.node_gone(BOB, 0.4), 0.4)
     owning.settle(0.4)
     assert WF in owning.runs.runs
@@ -384,6 +385,7 @@ def test_all_is_settled_when_all_logs_are_written() -> None:
 
 def test_run_is_woken_when_retry_delay_expires() -> None:
     owning = driving(Blueprints(dag("a", "", task("a", retries=1, retry_delay_s=10.0))))
+    owning.runs.set_members([member(ME, queues=("workflow", "dag")), member(ANN, queues=("task",))])
     (job,) = owning.work()
     owning.report(job.attempt, first=1, state=State.FAILED)
     assert owning.work(now=9.9) == []

@@ -68,6 +68,9 @@ class _Party:
     def host_of(self, node: NodeId) -> str:
         return "255.255.255.255"
 
+    def has_detour(self, node: NodeId) -> bool:
+        return False
+
     def gateway_to(self, node: NodeId) -> NodeId:
         return NO_NODE
 

@@ -73,7 +73,7 @@ def test_checks_catch_unconditional_claims() -> None:
 def test_checks_catch_lost_attempts_that_are_not_requeued(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def keep_still(self: DagOwner, task: int, why: str) -> list[Effect]:
+    def keep_still(self: DagOwner, task: int, why: str, **_: object) -> list[Effect]:
         self.active.take(task)
         return []
 

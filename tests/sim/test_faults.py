@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from meshflow.testing.sim.broken_host import FAULTS
 from meshflow.testing.sim.scenario import Scenario
 from tests.sim.playing import VARIED, play
 from tests.skips import LONG
@@ -62,3 +63,15 @@ def test_simulation_is_deterministic_under_any_hash_seed() -> None:
     ]
 
     assert told[0] == told[1] == f"{play(Scenario(7)).cluster.world.digest()}\n"
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 100), marks=LONG)])
+def test_a_half_broken_host_harms_nobody_else(fault: str, seeds: range) -> None:
+    for seed in seeds:
+        play(Scenario(seed, trouble=fault))
+
+
+@pytest.mark.parametrize("seed", [32, 57])
+def test_owners_that_are_cut_off_cost_a_task_no_losses(seed: int) -> None:
+    play(Scenario(seed, trouble="partitions", streams=True))

@@ -60,6 +60,9 @@ class Node:
         """All are here."""
         return "127.0.0.1" if node in self.nodes else ""
 
+    def has_detour(self, node: NodeId) -> bool:
+        return False
+
     def gateway_to(self, node: NodeId) -> NodeId:
         """As the test has set it."""
         return self.gateways.get(node, NO_NODE)

@@ -38,7 +38,7 @@ FROZEN = """
     11 ReportsAck, 12 Holding, 13 Cancel, 14 Stopping, 15 RunOpen, 16 Owned, 17 Signal, 18 SignalAnswer, 19 StoreAsk,
     20 StoreAnswers, 21 Watch, 22 Watched, 23 AskStatus, 24 NodeStatus, 25 Drain, 26 Draining, 27 AskKeys,
     28 UseKeys, 29 KeysHeld, 30 BlobsDone, 31 BlobsWanted, 32 BlobsKept, 33 AskBlob,
-    34 BlobAt, 35 Wanted, 36 Booked, 37 BlobsNeeded,
+    34 BlobAt, 35 Wanted, 36 Booked, 37 BlobsNeeded, 38 Relayed,
     40 Finished, 41 Output, 42 Returned, 43 Attempt, 44 Input, 45 FlatJob, 46 Member, 47 News, 48 Verdict,
     49 Completed, 50 Want, 51 Forfeited, 52 AskFit, 53 FitAnswer, 58 AskInspection, 59 Inspected,
     60 Claimed, 61 TaskStarted, 62 TaskEnded, 63 StopAsked, 64 DagStarted, 65 DagEnded, 66 RunEnded, 67 Noted, 68 Batch,

@@ -15,6 +15,7 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
+6. An ailing node gets only jobs of queues that no other node serves.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -29,7 +30,7 @@ from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.core.dispatch.restriction import Grades, best_of, restricted, unrestricted
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Member, Status
 from meshflow.protocol.resources import DURATION, total_of
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -112,6 +113,16 @@ def _with_permanent_queues(member: Member) -> Member:
     return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
 
 
+def _sparing_ailing(members: Sequence[Member]) -> Sequence[Member]:
+    if not any(member.ailment for member in members):
+        return members
+    served = {queue: None for each in members if not (each.ailment or each.is_draining) for queue in each.queues}
+    return [
+        replace(each, queues=tuple([queue for queue in each.queues if queue not in served])) if each.ailment else each
+        for each in members
+    ]
+
+
 def _with_restricted_queue(members: Sequence[Member], name: str, grades: Grades) -> list[Member]:
     serving = [member for member in members if unrestricted(name) in member.queues and not member.is_draining]
     best = {member.id: None for member in best_of(serving, grades)}
@@ -176,7 +187,7 @@ class Dispatcher:
         self._slots: dict[NodeId, int] = {}
         self._builds: dict[NodeId, int] = {}
         self._members: Sequence[Member] = ()
-        self._names: dict[NodeId, str] = {}
+        self._records: dict[NodeId, Member] = {}
         self._restricted = self.with_needs.grades
         self._serving: dict[str, list[NodeId]] = {}
         """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
@@ -214,10 +225,11 @@ class Dispatcher:
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
-        self._members, self._names = members, {member.id: member.name for member in members}
+        self._members, self._records = members, {member.id: member for member in members}
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
         self.expects_guests = bool(guests) or any(member.pools for member in members)
+        members = _sparing_ailing(members)
         if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
         for name, grades in self._restricted.items():
@@ -261,7 +273,16 @@ class Dispatcher:
 
     def name(self, member: NodeId) -> str:
         """The name of a node."""
-        return self._names.get(member, member)
+        return self._records[member].name if member in self._records else member
+
+    def is_well(self, member: NodeId) -> bool:
+        """Whether a node is alive, and has no ailment."""
+        record = self._records.get(member)
+        return record is not None and record.status is Status.ALIVE and not record.ailment
+
+    def host(self, member: NodeId) -> str:
+        """The host of a node; empty: it is gone."""
+        return self._records[member].host if member in self._records else ""
 
     def serving(self, queue: str) -> Sequence[NodeId]:
         """The nodes that take jobs of this queue."""

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
 from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.restriction import Avoided, Grades
 from meshflow.core.reasons import format_names
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
@@ -37,6 +38,9 @@ _MAX_NOTES, _MAX_TOLD = 3, 32
 Line = tuple[str, str]
 """The queue and the needs of a job."""
 
+_Kind = tuple[str, bytes, str, Avoided]
+"""The queue, the profile and the code of a job, and the nodes that it avoids for other reasons."""
+
 
 class Fits:
     """The fits of the nodes for the jobs of `run`."""
@@ -54,8 +58,8 @@ class Fits:
         self._fits: dict[bytes, dict[NodeId, Fit]] = {}
         self._unloadable: dict[str, dict[NodeId, None]] = {}
         """The nodes that could not load some code, by its digest."""
-        self._queues: dict[tuple[str, bytes, str], str] = {}
-        """The restricted queues, by queue, profile and code."""
+        self._queues: dict[_Kind, str] = {}
+        """The restricted queues."""
         self._ask_at: dict[bytes, float] = {}
         """For the profiles that some node does not fit."""
         self._forced: dict[NodeId, str] = {}
@@ -69,15 +73,22 @@ class Fits:
         """Whether some jobs avoid some nodes."""
         return bool(self._ask_at or self._unloadable)
 
-    def queue(self, queue: str, profile: bytes, code: str) -> str:
+    def queue(self, queue: str, profile: bytes, code: str, avoided: Avoided = ()) -> str:
         """The queue on which a job of `queue` must wait."""
         code = self._shared(code)
-        if profile not in self._ask_at and code not in self._unloadable:
+        if profile not in self._ask_at and code not in self._unloadable and not avoided:
             return queue
-        kind = queue, profile, code if code in self._unloadable else ""
+        kind = queue, profile, code if code in self._unloadable else "", avoided
         if kind not in self._queues:
             self._restrict(kind)
         return self._queues[kind]
+
+    def candidates(self, line: Line, profile: bytes) -> list[NodeId]:
+        """The nodes that could get such a job, and fit it no worse than any other."""
+        ranks = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
+        known = {node: max(ranks.get(node, 0), Grade.NEAR) for node in self._dispatcher.able(*line)}
+        best = min(known.values(), default=0)
+        return [node for node, grade in known.items() if grade == best]
 
     def refused_grade(self, line: Line, profile: bytes, node: NodeId) -> int:
         """The `refused_grade` of a job that is sent to a node now."""
@@ -151,11 +162,12 @@ class Fits:
         serving = dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))
         return [node for node in serving if self._dispatcher.build(node) >= FITS_BUILD]
 
-    def _restrict(self, kind: tuple[str, bytes, str]) -> None:
-        queue, profile, code = kind
+    def _restrict(self, kind: _Kind) -> None:
+        queue, profile, code, avoided = kind
         grades = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
         grades |= dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
-        self._queues[kind] = self._dispatcher.restrict(queue, f"{self._run} {profile_key(profile)} {code}", grades)
+        key = f"{self._run} {profile_key(profile)} {code} {avoided}"
+        self._queues[kind] = self._dispatcher.restrict(queue, key, Grades(grades, avoided))
 
     def _tell(self, profile: bytes, nodes: Iterable[NodeId], chosen: str) -> None:
         fits = self._fits[profile]

@@ -1,13 +1,23 @@
-"""Queues that only those nodes serve whose packages fit best (`fits.py`)."""
+"""Queues that only those nodes serve whose packages fit best (`fits.py`), and that have not failed their jobs."""
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
 from meshflow.protocol.software import FITS_BUILD, Grade
 
-Grades = Mapping[NodeId, float]
-"""Those of the nodes that are known not to fit."""
+Avoided = tuple[tuple[str, int], ...]
+"""Ids of nodes and names of hosts, each with a penalty. A node has its own and that of its host."""
+
+
+class Grades(NamedTuple):
+    """What counts against nodes. Of those that fit best, the ones with the lowest penalty serve."""
+
+    fits: Mapping[NodeId, float]
+    """For the nodes that are known not to fit."""
+    avoided: Avoided = ()
+
 
 _MARK = " (on nodes that fit) "
 
@@ -24,6 +34,13 @@ def unrestricted(queue: str) -> str:
 
 def best_of(members: Sequence[Member], grades: Grades) -> list[Member]:
     """A node that differs a little is as good as one that fits. One that cannot compare may differ."""
-    known = [max(grades.get(each.id, 0), Grade.NEAR if each.build >= FITS_BUILD else Grade.OTHER) for each in members]
-    best = min(known, default=Grade.SAME)
+    penalties = dict(grades.avoided)
+    known = [
+        (
+            max(grades.fits.get(each.id, 0), Grade.NEAR if each.build >= FITS_BUILD else Grade.OTHER),
+            penalties.get(each.id, 0) + penalties.get(each.host, 0),
+        )
+        for each in members
+    ]
+    best = min(known, default=None)
     return [member for member, grade in zip(members, known, strict=True) if grade == best]

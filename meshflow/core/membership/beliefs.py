@@ -11,7 +11,8 @@ Invariants:
 4. If this node accuses a member, or considers it dead while it still sends messages, the member is told so and can
    refute (Lifeguard's buddy system).
 5. If a member still communicates with this node, it is not declared dead because of other members alone. Nor does a
-   verdict count fully if its sender was recently considered dead here: it is only an accusation.
+   verdict count fully if its sender was recently considered dead here: it is only an accusation. But a member that
+   talks for long without refuting is *deaf*, and counts as dead.
 6. A node that names another mesh never becomes a member. Nor does an outdated one, which is also told to leave: it may
    have the store, and would take the runs of nodes that do not answer it.
 7. Claims of an unknown sender count only if they are about the sender itself, and make it a member only if they are its
@@ -54,6 +55,9 @@ that double up to this value."""
 
 _MAX_REFUSED = 100
 
+_DEAF_ROUNDS = 20
+"""The number of probe intervals in which a suspect that sends messages must also refute."""
+
 _MAX_ACCUSERS = MAX_CONFIRMATIONS + 1 + CUT_OFF_QUORUM
 """The maximum number of accusers in a case, so no more accusers of a verdict are read."""
 
@@ -74,6 +78,8 @@ class Beliefs:
         self.cut_off: dict[NodeId, float] = {}
         """Living members to which the connection of this node broke, and that have not answered a probe since; with the
         time of the break."""
+        self.deaf_at: dict[NodeId, float] = {}
+        """When members were last found to be deaf."""
         self._contact_at: dict[NodeId, float] = {}
         self._back_at: dict[NodeId, float] = {}
         """The times at which members returned that this node had considered dead."""
@@ -241,12 +247,15 @@ class Beliefs:
         for suspect in self.suspicions.due(now):
             case = self.suspicions.get(suspect)
             assert case is not None, f"a deadline without a case: {suspect!r}"
-            if self.has_contact_since(suspect, case.started_at):
+            talks, ignored_s = self.has_contact_since(suspect, case.started_at), case.ignored_s + now - case.started_at
+            if talks:
                 self.cut_off.pop(suspect, None)
-                self.suspicions.prolong(suspect, now)
+                self.suspicions.prolong(suspect, now, ignored_s)
+            if talks and ignored_s < _DEAF_ROUNDS * self._settings.probe_interval_s:
                 effects += self._notify_accused(suspect)
-            else:
-                effects += self._become_gone(suspect, case.incarnation, Status.DEAD, now)
+                continue
+            self.deaf_at |= {suspect: now} if talks else {}
+            effects += self._become_gone(suspect, case.incarnation, Status.DEAD, now)
         return effects
 
     def answered(self, member: NodeId, sent_at: float) -> None:
@@ -281,7 +290,7 @@ class Beliefs:
             # the old member of whom we hear late. Nor would one of several addresses, which other hosts may have too.
             for old in self.view.at_address(record.address):
                 if old.id != self._my_id and old.addresses == record.addresses:
-                    effects += self._become_gone(old.id, old.incarnation, Status.DEAD, now)
+                    effects += self._become_gone(old.id, old.incarnation, Status.DEAD, now, is_replaced=True)
         return [*effects, *self._become_alive(record, now)]
 
     def _become_alive(self, record: Member, now: float) -> list[Effect]:
@@ -318,7 +327,9 @@ class Beliefs:
         others = self.view.living_count - 1
         return CUT_OFF_QUORUM if others > max(1, len(self.cut_off)) else 1
 
-    def _become_gone(self, member: NodeId, incarnation: int, status: Status, now: float) -> list[Effect]:
+    def _become_gone(
+        self, member: NodeId, incarnation: int, status: Status, now: float, *, is_replaced: bool = False
+    ) -> list[Effect]:
         record = self.view.members[member]
         was_living = is_living(record)
         gone = replace(record, incarnation=incarnation, status=status)
@@ -326,12 +337,14 @@ class Beliefs:
         self.queue.add(member)
         if not was_living:
             return []  # a member that died and left, or died twice, is reported once
+        case = self.suspicions.get(member)
+        has_crashed = is_replaced or member in self.cut_off or (case is not None and case.cut_off_count > 0)
         self.suspicions.drop(member)
         self.neighbours.remove(member)
         self.cut_off.pop(member, None)
         self._contact_at.pop(member, None)
         self._back_at.pop(member, None)
-        return [Emit(MemberDied(gone) if status is Status.DEAD else MemberLeft(gone)), Forget(member)]
+        return [Emit(MemberDied(gone, has_crashed) if status is Status.DEAD else MemberLeft(gone)), Forget(member)]
 
     def _refute(self, claimed: int, status: Status, sender: NodeId, now: float) -> list[Effect]:
         me = self.view.me
@@ -368,6 +381,7 @@ class Beliefs:
         self.view.forget(member)
         self.queue.drop(member)
         self._contact_at.pop(member, None)
+        self.deaf_at.pop(member, None)
 
 
 class LocalHealth:

@@ -32,6 +32,7 @@ from collections.abc import Iterable, Sequence
 from typing import TypedDict, Unpack, assert_never
 
 from meshflow.core.membership.beliefs import Beliefs
+from meshflow.core.membership.links import RELAY_BUILD, Links
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.probes import PendingProbe, Probes
 from meshflow.core.membership.view import MAX_RECORD_LENGTH, record_length
@@ -52,6 +53,7 @@ from meshflow.protocol.messages import (
     Verdict,
 )
 from meshflow.protocol.replicas import ReplicaOffer
+from meshflow.protocol.requests import Reach
 from meshflow.protocol.structs import replace
 
 MAX_SEEDS = 64
@@ -71,6 +73,15 @@ small meshes, but silent members would be detected later."""
 
 _SMALL_MESH = 32
 """Each doubling of the members beyond this number gives the target of a probe one more `probe_interval_s`."""
+
+_CHECK_ROUNDS = 3
+"""The probe intervals that each step in the check of a link may take."""
+
+_REACH_ROUNDS = 10
+"""A node that no member has answered for so many probe intervals is alone."""
+
+_DEAF_S = 60.0
+"""For this time, a member that was found to be deaf is reported."""
 
 _OPENING, _ANSWER, _CLOSING = 1, 2, 3
 """The steps of a sync."""
@@ -96,6 +107,7 @@ class MemberFields(TypedDict, total=False):
     is_draining: bool
     resources: str
     pools: tuple[PoolOffer, ...]
+    ailment: str
 
 
 @former_names(heard_from="note_contact")
@@ -119,6 +131,9 @@ class Membership:
         self.members = self._beliefs.view.members
         """All known members: `{NodeId: Member}`. This includes this node, and members that died or left recently. Must
         not be changed."""
+        self.links = Links(_CHECK_ROUNDS * settings.probe_interval_s)
+        self._heard_at = -math.inf
+        """The time of the last message which shows that a member reaches this node, and takes it for alive."""
         self._has_peers = False
         """Whether there was another member at the last flush. A node that is alone has nothing to do."""
         self._has_left = False
@@ -135,6 +150,21 @@ class Membership:
         """Members that are alive or suspect, including this node, in the order in which they became known. The list is
         shared until the view changes, so the caller must not change it."""
         return self._beliefs.view.living()
+
+    def reach(self, now: float) -> Reach:
+        """From where this node gets messages."""
+        since = self._own_time(now) - _REACH_ROUNDS * self._settings.probe_interval_s
+        hosts = {each.host for each in self.nodes() if each.status is Status.ALIVE and each.id != self.me.id}
+        if hosts and self._heard_at >= since:
+            return Reach.HOST if hosts == {self.me.host} else Reach.MESH
+        is_stranger = self._heard_at == -math.inf and self._seeds.are_given
+        return Reach.NONE if is_stranger or not self.me.has_store else Reach.ALONE
+
+    def deaf(self, now: float) -> list[Member]:
+        """The members whose messages have lately come, although they got none."""
+        since = self._own_time(now) - _DEAF_S
+        found = [self.members[peer] for peer, at in self._beliefs.deaf_at.items() if at > since]
+        return [member for member in found if member.status is not Status.LEFT]
 
     # --- commands ---
 
@@ -221,8 +251,9 @@ class Membership:
                 effects.append(Send(sender, ProbeAck(seq, self._beliefs.news_for(sender))))
             case ProbeAck(seq=seq, news=news):
                 effects = self._beliefs.apply_news(news, sender, now)
-                probe = self._probes.acked(seq, sender)
-                effects += [] if probe is None else self._succeed(probe)
+                if (probe := self._probes.acked(seq, sender)) is not None:
+                    self._note_answerer(probe, sender)
+                    effects += self._succeed(probe)
             case ProbeRequest(news=news):
                 effects = [*self._beliefs.apply_news(news, sender, now), *self._probe_for(sender, message, now)]
             case ProbeNack(seq=seq, is_cut_off=is_cut_off):
@@ -236,6 +267,11 @@ class Membership:
                 assert_never(message)
         if sender not in self.members and not isinstance(message, Sync):
             effects.append(Send(sender, self._sync_request()))  # if it is a member, its answer will introduce it
+        elif _accepts(message, self.me.id):
+            self._heard_at = now
+        elif sender in self.members and self.members[sender].status is Status.DEAD:
+            self._beliefs.deaf_at[sender] = now  # If it is back instead, it will pass the check.
+            self.links.expect(sender)
         return effects
 
     # --- time ---
@@ -250,6 +286,7 @@ class Membership:
             beliefs.suspicions.next_at(),
             self._revive_at if beliefs.view.oldest_tombstone() else math.inf,
             self._seeds.next_at(),
+            self.links.deadline(),
         )
         if beliefs.rotation:
             own_at = min(own_at, self._probe_at, self._sync_at, self._gossip_at if beliefs.queue else math.inf)
@@ -272,6 +309,7 @@ class Membership:
             else:
                 effects += self._probe_indirectly(probe, self._helpers(probe.target), now)
         effects += self._beliefs.expire_suspicions(now)
+        effects += [effect for peer in self.links.due(now) for effect in self._check_link(peer, now)]
         if now >= self._probe_at:
             effects += self._open_round(now)
         if now >= self._sync_at:
@@ -310,8 +348,29 @@ class Membership:
         probe = self._probes.open(target, now, lasts_s, asks_after_s=asks_after_s)
         return [] if probe is None else [self._probe(probe)]
 
+    def _check_link(self, peer: NodeId, now: float) -> list[Effect]:
+        if not self._beliefs.is_living(peer) or min(self.members[peer].build, self.me.build) < RELAY_BUILD:
+            self.links.checked(peer, None)
+            return []
+        probe = self._probes.open(peer, now, 2 * self.links.pause_s, asks_after_s=self.links.pause_s)
+        if probe is None:
+            return []
+        probe.is_check = True
+        return [self._probe(probe)]
+
+    def _note_answerer(self, probe: PendingProbe, answerer: NodeId) -> None:
+        if probe.is_check:
+            if answerer == probe.target or (answerer in self.members and self.members[answerer].build >= RELAY_BUILD):
+                self.links.checked(probe.target, answerer)
+        elif answerer != probe.target:
+            self.links.expect(probe.target)
+        if answerer == probe.target and self.members.get(answerer, self.me).status is Status.ALIVE:
+            self._beliefs.deaf_at.pop(answerer, None)
+
     def _has_recent_contact(self, target: NodeId, now: float) -> bool:
         # This is as good as an answer. In a small mesh, the member has often just probed this node, or answered.
+        if now > self._heard_at + _CHECK_ROUNDS * self._settings.probe_interval_s:
+            return False  # Only an answer shows that the messages of this node get out.
         is_alive = self.members[target].status is Status.ALIVE and target not in self._beliefs.cut_off
         return is_alive and self._beliefs.has_contact_since(
             target, now - _FRESH_ROUNDS * self._settings.probe_interval_s
@@ -362,6 +421,9 @@ class Membership:
 
     def _fail(self, probe: PendingProbe, now: float) -> list[Effect]:
         self._probes.close(probe)
+        if probe.is_check:
+            self.links.checked(probe.target, None)
+            return []
         # After a hint, only an answer counts. Other messages may have been sent before the connection broke.
         if not probe.is_hint and self._beliefs.has_contact_since(probe.target, probe.sent_at):
             return self._succeed(probe)
@@ -449,6 +511,11 @@ class Seeds:
         self._delay_s: dict[str, float] = {}
         self._next_at = math.inf
 
+    @property
+    def are_given(self) -> bool:
+        """Whether there are any."""
+        return bool(self._due_at)
+
     def add(self, addresses: Iterable[str], now: float) -> None:
         """Contact these seeds from now on. Known ones are contacted again at once."""
         for address in addresses:
@@ -478,6 +545,15 @@ class Seeds:
     def _plan(self, address: str, at: float) -> None:
         self._due_at[address] = at
         self._next_at = min(self._due_at.values())
+
+
+def _accepts(message: MembershipMessage, me: NodeId) -> bool:
+    """Whether the sender takes `me` for a member that is alive. Dead ones get messages too."""
+    if isinstance(message, Sync):
+        return message.step != _OPENING and all(
+            each.id != me or each.status is Status.ALIVE for each in message.members
+        )
+    return not isinstance(message, ProbeNack) and all(verdict.id != me for verdict in message.news.verdicts)
 
 
 def _check_length(me: Member) -> None:

@@ -2,7 +2,7 @@
 
 A probe of a *round* goes to one peer, after some time also through others, and fails at the end of the round. A probe
 after a *hint* goes both ways at once and fails soon. A probe for an *asker* is answered with a nack shortly before the
-asker stops waiting.
+asker stops waiting. A *check* of a link (`links.py`) accuses nobody.
 
 Invariants:
 1. An answer counts only from the members that were asked, and only until the probe ends.
@@ -33,6 +33,7 @@ class PendingProbe(Struct, frozen=False):
     nacks: dict[NodeId, bool | None] = field(default_factory=dict)
     """The members that were asked to probe, and whether they reported that they cannot reach the target; None: no
     answer."""
+    is_check: bool = False
 
     @property
     def has_asked(self) -> bool:

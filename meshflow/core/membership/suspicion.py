@@ -54,6 +54,8 @@ class Suspicion(Struct, frozen=False):
     """The accusers, and whether their connections to the suspect have also broken."""
     cut_off_at: float = math.inf
     """The time at which the quorum was reached."""
+    ignored_s: float = 0.0
+    """For how long before `started_at` the suspect has sent messages without refuting."""
 
     @property
     def cut_off_count(self) -> int:
@@ -129,11 +131,11 @@ class Suspicions:
             self._deadlines.set(suspect, case.ends_at(self._settings.hint_suspicion_s))
         return is_news
 
-    def prolong(self, suspect: NodeId, now: float) -> None:
+    def prolong(self, suspect: NodeId, now: float, ignored_s: float = 0.0) -> None:
         """Give `suspect` its full time again, because it is alive for this node but has not refuted. Broken connections
         no longer prove anything."""
         case = self._cases[suspect]
-        case.started_at, case.cut_off_at = now, math.inf
+        case.started_at, case.cut_off_at, case.ignored_s = now, math.inf, ignored_s
         case.accusers = dict.fromkeys(case.accusers, False)
         self._deadlines.set(suspect, case.ends_at(self._settings.hint_suspicion_s))
 

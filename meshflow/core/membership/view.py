@@ -27,6 +27,9 @@ MAX_RECORD_LENGTH = 4096
 """The maximum number of characters in all text fields of a record together, because every member stores and passes on
 every record."""
 
+_AILMENT_LENGTH = 100
+"""So much of an ailment does not count, because a node must be able to tell it at any time."""
+
 DIGEST_PARTS = 61
 """The number of parts of a view that are compared separately. It is a prime, so that ids are spread over the parts,
 whatever their last digits are."""
@@ -56,7 +59,7 @@ def is_acceptable(record: Member) -> bool:
 def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
-    texts += (record.software, *(f"{host} " for host in record.further_hosts))
+    texts += (record.software, record.ailment[_AILMENT_LENGTH:], *(f"{host} " for host in record.further_hosts))
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     for pool in record.pools:

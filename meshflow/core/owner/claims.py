@@ -2,12 +2,13 @@
 
 The view of the members proposes, and the log decides. Every node checks all open runs now and then, and at once when a
 member dies or a peer sends a hint about a run. If a run has no living owner, rendezvous hashing selects a member among
-those that serve its queue, and this member claims it. A suspect is not selected while there is another member, so that
-nothing waits for a dead node. A node with a lower `version.BUILD` is not selected either, because it might not
-understand the run. If two nodes disagree about the members, both claim the run, and one of the appends is refused.
+those that serve its queue, and this member claims it. A suspect or an ailing member is not selected while there is
+another one, so that nothing waits for it. A node with a lower `version.BUILD` is not selected either, because it might
+not understand the run. If two nodes disagree about the members, both claim the run, and one of the appends is refused.
 
 Invariants:
-1. A run is not claimed while its owner is believed to be alive.
+1. A run is not claimed while its owner is a member that is well, or works by its pulse (`pulses.py`). A node that
+   stands back claims nothing.
 2. A claim is appended directly after the entries that were read before it.
 3. A run with a `start_at` is claimed only when the wall clock of this node shows this time, unless the run must be
    ended. So a wrong clock makes it start early or late, but never twice.
@@ -18,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.definitions import Definitions, definition_of
+from meshflow.core.owner.pulses import Pulses
 from meshflow.core.owner.ranking import earlier_requests
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
@@ -92,8 +94,8 @@ class Claims:
         self._serving: dict[str, dict[NodeId, None]] = {}
         """The members that may get runs, by the queues that they serve. It is empty until it is needed. With it,
         reading all open runs does not require a check of all members for each run."""
-        self._gone_early: dict[NodeId, None] = {}
-        """Members that left before this node could know all others."""
+        self.pulses = Pulses()
+        self.stands_back = False
         self._starts = Agenda()
         """Runs that start before the next read of all runs, and their times."""
 
@@ -102,13 +104,10 @@ class Claims:
         self._alive = {member.id: member for member in members}
         self._serving.clear()
 
-    def node_gone(self, node: NodeId, now: float) -> None:
-        """Note that a member is dead or has left."""
-        if now < self.settled_at:
-            self._gone_early[node] = None
-
-    def _is_gone(self, owner: NodeId, now: float) -> bool:
-        return owner not in self._alive and (now >= self.settled_at or owner in self._gone_early)
+    def _is_in_doubt(self, owner: NodeId, now: float) -> bool:
+        if owner in self._alive:
+            return bool(self._alive[owner].ailment)
+        return now >= self.settled_at or self.pulses.has_ended(owner)
 
     def is_owned_elsewhere(self, owner: NodeId | None) -> bool:
         """Whether another node manages a run with this owner, as far as this node knows."""
@@ -132,12 +131,12 @@ class Claims:
     ) -> list[Effect]:
         """Decide about an open run that this node does not manage. `hinted_by`: the sender of a hint about it, or None;
         `wall_offset_s`: wall clock minus `now`."""
-        if record.run in self._loads:
+        if record.run in self._loads or self.stands_back:
             return []
         if record.owner == self.me:
             # A node took it over and died before it changed the record, so all others believe that this node owns it.
             return self._load(record.run)
-        if record.owner is not None and not self._is_gone(record.owner, now):
+        if record.owner is not None and not self._is_in_doubt(record.owner, now):
             return []
         serving = self._serving_nodes(record.queue)
         if not serving and record.stop is not Stop.NONE:
@@ -150,6 +149,8 @@ class Claims:
         chosen = self.me if is_chosen else owner_of(record.run, serving)
         if chosen != self.me:
             return [Send(chosen, RunOpen(record.run))] if hinted_by is not None else []
+        if record.owner is not None and self.pulses.may_work(record.owner, is_member=record.owner in self._alive):
+            return []
         start_at = now if record.start_at is None or record.stop is not Stop.NONE else record.start_at - wall_offset_s
         if start_at <= now:
             return self._load(record.run)
@@ -161,14 +162,14 @@ class Claims:
         """Whether this node may own a new run on this queue. With `is_free`, it may also if hashing selects another
         node."""
         serving = self._serving_nodes(queue)
-        return self.me in serving and (is_free or owner_of(run, serving) == self.me)
+        return not self.stands_back and self.me in serving and (is_free or owner_of(run, serving) == self.me)
 
     def _serving_nodes(self, queue: str) -> dict[NodeId, None]:
         if not self._serving:
-            ranks: dict[tuple[Status, int], list[Member]] = {}
+            ranks: dict[tuple[bool, Status, int], list[Member]] = {}
             for member in self._alive.values():
                 if member.may_own:
-                    ranks.setdefault((member.status, -member.build), []).append(member)
+                    ranks.setdefault((bool(member.ailment), member.status, -member.build), []).append(member)
             for rank in sorted(ranks):
                 found: dict[str, dict[NodeId, None]] = {}
                 for member in ranks[rank]:

@@ -17,6 +17,8 @@ Invariants:
 9. No guest gets an `at_most_once` task without a duration, because it might cut it.
 10. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
     its reports when it is a member again.
+11. A change of the owner costs a task no loss, unless a node is gone with it for the first time, which the task may
+    have killed.
 """
 
 import math
@@ -38,6 +40,7 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
+from meshflow.core.owner.setbacks import Blames, Setbacks
 from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import order
 from meshflow.core.run.dagrun import DagRun, Step
@@ -77,7 +80,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
 from meshflow.protocol.resources import DURATION, amounts_of
-from meshflow.protocol.software import ABOUT_PACKAGES
+from meshflow.protocol.software import ABOUT_HOSTS, ABOUT_PACKAGES
 from meshflow.protocol.structs import replace
 
 _ENTRY_BYTES = 96
@@ -119,6 +122,7 @@ class DagOwner:
         initial: Value | None,
         names: dict[NodeId, str],
         earlier: bytes = b"",
+        blames: Blames | None = None,
     ) -> None:
         self.run = record.run
         self.parent = workflow_of(record.run)
@@ -128,6 +132,7 @@ class DagOwner:
         self._absent = AbsentNodes(fold, self.active)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self.fits = Fits(record.run, dispatcher)
+        self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
         self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes, self.fits)
         self._ranking = Ranking(fold, definition, earlier)
         self._record = record
@@ -190,7 +195,8 @@ class DagOwner:
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
             self._push_first([*first])
             tasks = [task for task in tasks if task not in first]
-        kind = self._place if self.blobs.has_homes or fold.needs.own else fold.tasks.shapes.__getitem__
+        are_unlike = self.blobs.has_homes or fold.needs.own or self._setbacks.is_active
+        kind = self._place if are_unlike else fold.tasks.shapes.__getitem__
         places: dict[_Place, list[int]] = {}
         for group in packs(tasks, kind, len(tasks)):
             places.setdefault(self._place(group[0]), []).extend(group)
@@ -248,10 +254,18 @@ class DagOwner:
         spec = self.fold.tasks.shapes[task]
         needs = self.fold.needs.of(task, spec)
         queue = self._queue_of(task)
-        if self.fits.is_restricted:
-            queue = self.fits.queue(queue, self.fold.profile_of(spec), spec.payload)
+        if self.fits.is_restricted or self._setbacks.is_active:
+            queue = self.fits.queue(queue, self.fold.profile_of(spec), spec.payload, self._setbacks.avoided(task))
         home = self.blobs.home(task, len(self._dispatcher.serving(spec.queue)))
         return _Place(queue, spec.priority, needs, *home)
+
+    def _candidates(self, task: int) -> list[NodeId]:
+        """The nodes that could make a further attempt at a task."""
+        spec = self.fold.tasks.shapes[task]
+        if spec.at_most_once or self.fold.stop is not Stop.NONE:
+            return []
+        nodes = self.fits.candidates((self._queue_of(task), self.fold.needs.of(task, spec)), self.fold.profile_of(spec))
+        return [node for node in nodes if self._dispatcher.is_well(node)]
 
     def _queue_of(self, task: int) -> str:
         queue = self.fold.tasks.shapes[task].queue
@@ -381,7 +395,7 @@ class DagOwner:
             self.blobs.discard(attempt.task, report.value)
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.CANCELLED and self.fold.stop is not Stop.CANCEL:
-            return self._lose(attempt.task, "an owner that did not count it had it ended", is_cut=True)
+            return self._lose(attempt.task, "an owner that did not count it had it ended", is_cut=True, is_excused=True)
         if report.is_unloadable and self.fold.stop is Stop.NONE:
             spec = self.fold.tasks.shapes[attempt.task]
             line = self._queue_of(attempt.task), self.fold.needs.of(attempt.task, spec)
@@ -398,12 +412,18 @@ class DagOwner:
         if report.is_out_of_memory:
             nodes = self._dispatcher.with_needs.totals(self.fold.tasks.shapes[attempt.task].queue)
             end = out_of_memory_entry(end, self.fold, nodes)
+        elif end.state is State.COMPLETED:
+            self._setbacks.completed((end.task,), sender, now)
+        elif end.state is State.FAILED and self._setbacks.failed(
+            end.task, sender, end.reason, self._candidates(end.task)
+        ):
+            end = replace(end, retry=True, is_excused=True)
         self.blobs.freed = sender
         self._ranking.note_end(end)
         effects = self._end_attempt(end)
         if end.rows and not end.follows:
             self._end_kept(end, report.kept)
-        if end.retry and end.needs:
+        if end.retry and (end.needs or end.is_excused):
             self._delayed.set(attempt.task, now)
         elif end.retry:
             wait_s = retry_wait_s(self.fold.tasks[attempt.task], self.fold.failures[attempt.task])
@@ -428,6 +448,7 @@ class DagOwner:
         )
         if end.tasks:
             self._ranking.note_end(end)
+            self._setbacks.completed(end.tasks, sender, now)
             self._follow(self._record_entry(end, sum(map(len, end.values))))
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
 
@@ -499,8 +520,20 @@ class DagOwner:
         effects: list[Effect] = []
         epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
         for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer):
-            effects += self._lose(task, "its node does not know of it")
+            is_inherited = self.active.get(task)[0].epoch < self.log.epoch
+            effects += self._lose(task, "its node does not know of it", is_excused=is_inherited)
         return effects + self._stop_messages(sender)
+
+    def on_stuck(self, sender: NodeId, stuck: Sequence[tuple[Attempt, str]]) -> list[Effect]:
+        """These attempts make no progress. Give up those that another host can make."""
+        effects: list[Effect] = []
+        for attempt, cause in stuck:
+            task = attempt.task
+            if self.active.is_current(attempt, sender) and self._setbacks.leaves(task, sender, self._candidates(task)):
+                effects += self._lose(task, f"it was given up, because its node {cause}", is_excused=True)
+                self._cancelled[attempt] = None
+                self.log.add(then=[Send(sender, Cancel((attempt,)))])
+        return effects
 
     def _adopt(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
         """An attempt of the previous owner whose start is not in the log continues, and is now a current attempt."""
@@ -529,7 +562,12 @@ class DagOwner:
         self._takeover.settle(node)
         self._receipts.gone(node)
         self._absent.gone(node)
-        return [effect for task, _ in self.active.at(node) for effect in self._lose(task, "its node is gone")]
+        effects: list[Effect] = []
+        for task, attempt in self.active.at(node):
+            if is_repeated := (task, node) in self.fold.lost_on:
+                self._setbacks.leaves(task, node, ())
+            effects += self._lose(task, "its node is gone", is_excused=is_repeated and attempt.epoch < self.log.epoch)
+        return effects
 
     def node_back(self, node: NodeId, now: float) -> bool:
         """A node is a member, perhaps again. Returns whether attempts that were lost with it go on."""
@@ -549,11 +587,14 @@ class DagOwner:
             effects += self._lose(task, "its node was stopped, or its time was over", more, is_cut=True)
         return effects + self.node_gone(guest.id)
 
-    def _lose(self, task: int, why: str, needs: str = "", *, is_cut: bool = False) -> list[Effect]:
+    def _lose(
+        self, task: int, why: str, needs: str = "", *, is_cut: bool = False, is_excused: bool = False
+    ) -> list[Effect]:
         attempt, node = self.active.take(task)
         if task not in self.fold.started_on:  # invariant 6
             return []
-        end = lost_entry(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses, needs)
+        name, most = self._names.get(node, node), self._settings.max_losses
+        end = lost_entry(attempt, why, self.fold, name, most, needs, is_excused=is_excused)
         if is_cut and self.fold.tasks.shapes[task].resumes:
             end = interrupted_entry(attempt, self.fold, end.node)
         requeued = Emit(JobRequeued(self.run, self.fold.tasks[task].name, attempt.attempt, node, end.reason))
@@ -599,8 +640,8 @@ class DagOwner:
     def wake(self, now: float) -> list[Effect]:
         """Queue and rank tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
         effects = self.fits.flush(now) if self.fits.is_restricted else []
-        if self.fits.has_changed:
-            self.fits.has_changed = False
+        if self.fits.has_changed or self._setbacks.has_changed:
+            self.fits.has_changed = self._setbacks.has_changed = False
             self._push(self.waiting_of(self._dispatcher.remove_run(self.run)))
         self._push(self.waiting_of(self._takeover.release(now)))
         self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
@@ -622,6 +663,8 @@ class DagOwner:
         self._offset_s = wall_at - now
         while self.fits.notes and not self._is_ending:
             self.log.add(Noted(ABOUT_PACKAGES + self.fits.notes.pop(0)))
+        while self._setbacks.notes and not self._is_ending:
+            self.log.add(Noted(ABOUT_HOSTS + self._setbacks.notes.pop(0)))
         self._is_gathering = now < self._gathers_until()
         if self._is_gathering:
             return []

@@ -26,6 +26,7 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import earlier_of
 from meshflow.core.owner.relay import Relay
+from meshflow.core.owner.setbacks import Blames
 from meshflow.core.owner.stop_notices import DAG_STOPPED
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.dagrun import DagRun
@@ -86,6 +87,8 @@ class Owner:
         self._settings = owner_settings
         self._scan_s = claim_settings.scan_s
         self._claims = Claims(me, claim_settings, asks, definitions, started_at)
+        self.pulses = self._claims.pulses
+        self.blames = Blames()
         self._definitions = definitions
         self._admissions: dict[RunId, Admission] = {}
         """Runs of clients that the store does not contain yet."""
@@ -110,6 +113,11 @@ class Owner:
     def runs(self) -> tuple[RunId, ...]:
         """The runs that this node manages."""
         return (*self._workflows, *self._dags)
+
+    @property
+    def has_runs(self) -> bool:
+        """Whether there are any."""
+        return bool(self._workflows or self._dags)
 
     @property
     def is_behind(self) -> bool:
@@ -148,9 +156,19 @@ class Owner:
             effects += dag.node_gone(node) if guest is None else dag.guest_left(guest, now)
         for relay in self._relays.values():
             relay.owner_gone(node)
-        self._claims.node_gone(node, now)
-        self._scan_at = now
+        self.rescan(now)
         return effects
+
+    def rescan(self, now: float) -> None:
+        """Look for runs without a working owner at once."""
+        self._scan_at = now
+
+    def stand_back(self, stands_back: bool, now: float) -> bool:
+        """Claim no runs, or do so again (`pulses.py`). Returns whether a flush is due for this."""
+        is_over, self._claims.stands_back = self._claims.stands_back and not stands_back, stands_back
+        if is_over:
+            self.rescan(now)
+        return is_over
 
     def node_joined(self, node: NodeId, now: float) -> None:
         """A node is a member. It may be one that was declared dead."""
@@ -198,7 +216,12 @@ class Owner:
         return dag.reports(sender, message, now)
 
     def on_holding(
-        self, sender: NodeId, attempts: Sequence[Attempt], now: float, answers: RunId | None = None
+        self,
+        sender: NodeId,
+        attempts: Sequence[Attempt],
+        now: float,
+        answers: RunId | None = None,
+        stuck: Sequence[tuple[Attempt, str]] = (),
     ) -> list[Effect]:
         """A node lists all its attempts of the runs that this node manages. `answers` is the run about which this node
         has asked; None: it has not asked."""
@@ -211,6 +234,7 @@ class Owner:
             if run in by_run or dag.awaits(sender):
                 self._agenda.touch(run)
                 effects += dag.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
+                effects += dag.on_stuck(sender, stuck)
         return effects
 
     def signal(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
@@ -437,7 +461,16 @@ class Owner:
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(
-            record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names, load.earlier
+            record,
+            definition,
+            fold,
+            log,
+            self.dispatcher,
+            self._settings,
+            record.data,
+            self.names,
+            load.earlier,
+            self.blames,
         )
         dag.pause(dag.parent in self._paused)
         relay = Relay(dag, self._asks, self._settings.resend_s)

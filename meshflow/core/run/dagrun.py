@@ -40,7 +40,7 @@ from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.core.run.task_graph import TaskGraph
-from meshflow.ids import NodeId
+from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
@@ -116,6 +116,8 @@ class DagRun(TaskGraph):
         """The number of attempts that failed and were repeated."""
         self.losses: Counter[int] = Counter()
         self.resumes: Counter[int] = Counter()
+        self.lost_on: dict[tuple[int, NodeId], None] = {}
+        """The tasks and nodes of the losses that have counted."""
         self.needs = Needs()
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
@@ -295,7 +297,8 @@ class DagRun(TaskGraph):
                 states[task] = running
                 if attempts[task] < attempt:
                     attempts[task] = attempt
-                elif self.losses[task] and task not in self.started_on:  # Its node has come back with it.
+                elif (task, node) in self.lost_on and task not in self.started_on:  # Its node has come back with it.
+                    del self.lost_on[task, node]
                     self.losses[task] -= 1
                 self.started_on[task] = where
 
@@ -304,9 +307,9 @@ class DagRun(TaskGraph):
         if self.states[task].is_final:
             return NOTHING
         self.attempts[task] = max(self.attempts[task], entry.attempt)
-        self.started_on.pop(task, None)
+        started = self.started_on.pop(task, None)
         if entry.retry:
-            self._await_retry(entry)
+            self._await_retry(entry, started[2] if started else NO_NODE)
             # After a stop during the attempt, no further attempt may start.
             return self._end_unstarted((task,)) if self.is_halted(task) else NOTHING
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
@@ -358,16 +361,17 @@ class DagRun(TaskGraph):
         self.counts.done += len(ended)
         return True
 
-    def _await_retry(self, entry: TaskEnded) -> None:
+    def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
         if entry.is_interrupted:
             self.resumes[entry.task] += 1
         elif entry.state is State.LOST and entry.needs:
             self.needs.own[entry.task] = entry.needs
-        elif entry.state is State.LOST:
+        elif entry.state is State.LOST and not entry.is_excused:
             self.losses[entry.task] += 1
+            self.lost_on[entry.task, node] = None
         elif entry.needs:
             self.needs.note_raise(entry.task, entry.needs)
-        elif entry.state is State.FAILED:
+        elif entry.state is State.FAILED and not entry.is_excused:
             self.failures[entry.task] += 1
         # One that was given back before it started counts as neither. Its number is not used again: late words about it
         # must not be taken for words about another.

@@ -49,6 +49,11 @@ def kinds_of(names: Sequence[str]) -> list[str]:
     ]
 
 
+def kind_of_name(name: str) -> str:
+    """Roughly the same, without a look at the other names."""
+    return name.translate(_NO_DIGITS).rstrip("_") or name
+
+
 def _lines(section: str, numbers: dict[str, float]) -> list[str]:
     return [f"{section} {number:.4g} {name}" for name, number in list(numbers.items())[:_MAX_REMEMBERED]]
 

@@ -61,7 +61,9 @@ def _labels(own: str, count: int, earlier: str) -> str:
     return "\n".join(lines)
 
 
-def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int, needs: str = "") -> TaskEnded:
+def lost_entry(
+    attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int, needs: str = "", *, is_excused: bool = False
+) -> TaskEnded:
     """The log entry for an attempt that was lost on the node of that name. With the `needs` of the next one, it was
     cut, and does not count."""
     spec, reason = fold.tasks[attempt.task], f"attempt {attempt.attempt} on node {node} was lost: {why}"
@@ -71,6 +73,8 @@ def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: 
     elif needs:
         reason = f"{reason}; the next one gets {amount_text(DURATION, amounts_of(needs)[DURATION])}"
         return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=True, needs=needs)
+    elif is_excused:
+        return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=True, is_excused=True)
     elif fold.losses[attempt.task] + 1 >= max_losses:
         state, retry, reason = State.FAILED, False, f"{reason}; this has happened {max_losses} times"
     return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=retry)

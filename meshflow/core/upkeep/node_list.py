@@ -3,16 +3,20 @@
 A few nodes of each mesh read the list regularly. If a mesh was divided so long ago that its parts have forgotten each
 other, they find each other here. Each node also reads it once at its start to learn names, because the log of a run
 identifies nodes by ids, and all nodes that knew a name may be gone.
+
+While there is a doubt about some node, the list is *watched*: it is written and read with each pulse (`pulses.py`).
 """
 
 import math
 from collections.abc import Sequence
 
+from meshflow.core.membership.membership import Membership
+from meshflow.core.owner.pulses import PULSE_S, Pulses
 from meshflow.ids import NodeId
 from meshflow.protocol.asks import NodeRegistration, PendingAsks
 from meshflow.protocol.effects import Effect
-from meshflow.protocol.member import Member
-from meshflow.protocol.requests import ForgetNode, ListNodes, RegisterNode
+from meshflow.protocol.member import Member, Status
+from meshflow.protocol.requests import ForgetNode, ListNodes, Reach, RegisterNode
 
 _READERS = 3
 """The number of nodes of a mesh that read the list. These are the nodes with the lowest ids. So the cost does not grow
@@ -24,49 +28,108 @@ _SEEN_WITHIN_S = 60.0
 _NAMED_WITHIN_S = 30 * 86400.0
 """The names of nodes that were seen within this time are read from the store."""
 
+_FIRST_PULSE_S = 0.5
+
+_WATCH_COUNT = 10
+"""The number of pulses after a suspicion. In this time a node that is cut off notices it, and looks for others."""
+
 _MAX_GONE = 256
 """The maximum number of names of former nodes, because nodes may come and go forever."""
 
 
 class NodeRegistry:
-    """Registers a node every `register_s` seconds, and learns `names`."""
+    """Registers a node every `register_s` seconds, or with each pulse, and learns `names` and `pulses`."""
 
-    def __init__(self, asks: PendingAsks, names: dict[NodeId, str], register_s: float, now: float) -> None:
+    def __init__(
+        self,
+        asks: PendingAsks,
+        membership: Membership,
+        names: dict[NodeId, str],
+        pulses: Pulses,
+        register_s: float,
+        now: float,
+    ) -> None:
+        self._is_owner = False
         self._asks = asks
+        self._membership = membership
         self._names = names
+        self._pulses = pulses
         self._register_s = register_s
-        self._due_at = now
-        self._has_read = False
+        self._read_at = self._due_at = self._pulse_at = now
+        self._entry: RegisterNode | None = None
+        """The last one that was sent; None: none was."""
+        self._is_watching, self._has_left = True, False
+        self._watch_count = 0
 
-    def flush(self, me: Member, alive: Sequence[Member], now: float, wall_at: float) -> list[Effect]:
-        """Register if it is time, unless the last time was not answered yet."""
-        if now < self._due_at:
-            return []
-        self._due_at = now + self._register_s
-        if self._asks.is_pending(NodeRegistration()):
-            return []
-        entry = RegisterNode(me.id, me.address, wall_at, me.name)
-        within_s = _SEEN_WITHIN_S if self._has_read else _NAMED_WITHIN_S
-        if self._has_read and sum(member.id < me.id for member in alive) >= _READERS:
-            return [self._asks.ask(NodeRegistration(), entry)]
-        self._has_read = True
-        return [self._asks.ask(NodeRegistration(), entry, ListNodes(wall_at - within_s))]
+    @property
+    def stands_back(self) -> bool:
+        """See `pulses.py`. Without a store of its own, the node needs no proof that another one works."""
+        is_stranded = self._pulses.reach is Reach.NONE and not self._membership.me.has_store
+        return is_stranded or (self._is_watching and self._pulses.is_outranked)
 
-    def answered(self, answers: Sequence[object], wall_at: float) -> list[str]:
+    def note_runs(self, is_owner: bool, now: float) -> None:
+        """Whether the node manages runs now. Short ones cause no pulse."""
+        if is_owner and not self._is_owner:
+            self._pulse_at = max(self._pulse_at, now + _FIRST_PULSE_S)
+        self._is_owner = is_owner
+
+    def suspect(self, now: float) -> None:
+        """A member is in doubt."""
+        self._pulses.reach = self._membership.reach(now)
+        if self._pulses.reach is not Reach.MESH or self._is_reader():
+            self._is_watching, self._watch_count = True, _WATCH_COUNT
+
+    def _is_reader(self) -> bool:
+        me, nodes = self._membership.me, self._membership.nodes()
+        return sum(member.id < me.id and member.status is Status.ALIVE for member in nodes) < _READERS
+
+    def flush(self, now: float, wall_at: float) -> list[Effect]:
+        """Register if it is time."""
+        if now < self.deadline():
+            return []
+        me, self._pulses.reach = self._membership.me, self._membership.reach(now)
+        within_s = _NAMED_WITHIN_S if self._entry is None else _SEEN_WITHIN_S
+        self._entry = RegisterNode(me.id, me.address, wall_at, me.name, self._pulses.reach)
+        self._due_at, self._pulse_at = now + self._register_s, now + PULSE_S
+        if not (self._is_watching or self._pulses.is_wanted or (now >= self._read_at and self._is_reader())):
+            return [self._asks.ask(NodeRegistration(), self._entry)]
+        self._read_at = now + self._register_s
+        return [self._asks.ask(NodeRegistration(), self._entry, ListNodes(wall_at - within_s))]
+
+    def answered(self, answers: Sequence[object], now: float, wall_at: float) -> list[str]:
         """The addresses of nodes that were seen recently."""
-        listed = answers[-1] if isinstance(answers[-1], tuple) else ()
-        nodes = [node for node in listed if isinstance(node, RegisterNode)]
+        self._pulse_at = now + PULSE_S
+        if not isinstance(answers[-1], tuple) or self._entry is None:
+            return []
+        nodes, pulses = [node for node in answers[-1] if isinstance(node, RegisterNode)], self._pulses
         add_stored_names(self._names, nodes)
-        return [node.address for node in nodes if node.address and node.seen_at >= wall_at - _SEEN_WITHIN_S]
+        recent = [node for node in nodes if node.address and node.seen_at >= wall_at - _SEEN_WITHIN_S]
+        was_wanted, pulses.reach = pulses.is_wanted, self._membership.reach(now)
+        pulses.observe(recent, self._entry)
+        self._watch_count -= 1
+        is_doubtful = self._watch_count > 0 or pulses.is_outranked or bool(self.strays(is_certain=False))
+        self._is_watching = was_wanted or is_doubtful
+        if not self._is_watching:
+            pulses.pause()
+        return [node.address for node in recent]
+
+    def strays(self, *, is_certain: bool = True) -> list[RegisterNode]:
+        """The nodes that work, although they are no living members. `is_certain` False: or that may."""
+        alive = {member.id: None for member in self._membership.nodes() if member.status is Status.ALIVE}
+        return [entry for entry in self._pulses.working(is_certain=is_certain) if entry.node not in alive]
 
     def leave(self, me: NodeId) -> Effect:
         """The node leaves, and is not registered any more."""
-        self._due_at = math.inf
+        self._has_left = True
         return self._asks.ask(NodeRegistration(), ForgetNode(me))
 
     def deadline(self) -> float:
-        """When `flush` is next due."""
-        return self._due_at
+        """When `flush` is next due. It is not while the store owes an answer."""
+        if self._has_left or self._asks.is_pending(NodeRegistration()):
+            return math.inf
+        if self._pulses.is_wanted and not self._is_watching:
+            return -math.inf
+        return min(self._pulse_at, self._due_at) if self._is_owner or self._is_watching else self._due_at
 
 
 def add_member_names(names: dict[NodeId, str], members: Sequence[Member]) -> None:

@@ -30,7 +30,7 @@ class Upkeep:
         self,
         membership: Membership,
         asks: PendingAsks,
-        names: dict[NodeId, str],
+        registry: NodeRegistry,
         settings: NodeSettings,
         calendar: Calendar | None,
         wall: WallClock,
@@ -38,14 +38,14 @@ class Upkeep:
     ) -> None:
         self._membership = membership
         self._wall = wall
-        self._registry = NodeRegistry(asks, names, settings.register_s, now)
+        self._registry = registry
         self._retention = Retention(asks, settings.retention, now)
         self._schedules = Schedules(membership.me.id, asks, calendar, now)
 
     def flush(self, now: float) -> list[Effect]:
         """Perform everything that is due."""
         me, alive, wall_at = self._membership.me, self._membership.nodes(), self._wall.at(now)
-        effects = self._registry.flush(me, alive, now, wall_at) + self._retention.flush(me, alive, now, wall_at)
+        effects = self._registry.flush(now, wall_at) + self._retention.flush(me, alive, now, wall_at)
         return effects + self._schedules.flush(me, alive, now)
 
     def deadline(self) -> float:
@@ -58,7 +58,7 @@ class Upkeep:
         wall_at = self._wall.at(now)
         match purpose:
             case NodeRegistration():
-                return [], self._registry.answered(answers, wall_at)
+                return [], self._registry.answered(answers, now, wall_at)
             case StoreCleanup():
                 self._retention.answered(answers, now)
                 return [], []

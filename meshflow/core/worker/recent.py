@@ -31,3 +31,7 @@ class Recent(Generic[K, V]):
         self._values.move_to_end(key)
         if len(self._values) > self._max_count:
             self._values.popitem(last=False)
+
+    def drop(self, key: K) -> None:
+        """Forget a key, if it is remembered."""
+        self._values.pop(key, None)

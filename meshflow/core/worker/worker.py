@@ -12,13 +12,15 @@ Invariants:
 4. A job is not accepted if its owner is known to have lost the run.
 5. A client is told once for each of its leases that other jobs wait for the slot.
 6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
+7. The owner hears of a stuck attempt once it has stood still for a fifth of its time. So a short hitch does not cost
+   hours of work.
 
 `credit.py` decides how much credit each owner gets, and `bookings.py` which jobs with needs the node takes.
 """
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from meshflow.core.worker.backlog import Backlog, Spool
 from meshflow.core.worker.bookings import Bookings
@@ -75,6 +77,11 @@ _BUSY_FACTOR = 10
 _PLAIN_TURN_S = 0.1
 """The time for a plain job to arrive after it was its turn, before a job with needs gets the slot."""
 
+STUCK_S = 6.0
+"""Without progress for this time, an attempt is stuck."""
+
+_STUCK_SHARE = 0.2
+
 _MAX_EPOCHS = 4096
 """The maximum number of runs whose epochs are remembered. With them, this node recognizes the claim of an outdated
 owner."""
@@ -88,6 +95,11 @@ class Worker:
         self.is_draining, self.done_count = False, 0
         self.has_hosts = False
         """Whether the members are on several hosts, so that a round trip to an owner takes time."""
+        self.stuck: Mapping[Attempt, str] = {}
+        """The attempts that make no progress, each with the cause."""
+        self.ailment = ""
+        """A cause that may hold up any attempt."""
+        self._stuck_since: dict[Attempt, float] = {}
         self._credit = Credit(settings.linger_s)
         self.bookings = Bookings(settings.slots, settings.capacity)
         self._plain_until = -math.inf
@@ -548,7 +560,21 @@ class Worker:
             return []
         recipients = {} if self._holding_at == math.inf else self._held.by_owner(self._outboxes)  # Not at once.
         self._holding_at = now + self.settings.holding_s
-        return [Send(owner, Holding(attempts, *self._credit.totals(owner))) for owner, attempts in recipients.items()]
+        stuck = self._hopeless(now)
+        return [
+            Send(owner, Holding(attempts, *self._credit.totals(owner), stuck=tuple(stuck.get(owner, ()))))
+            for owner, attempts in recipients.items()
+        ]
+
+    def _hopeless(self, now: float) -> dict[NodeId, list[tuple[Attempt, str]]]:
+        """The stuck attempts of each owner that are not worth waiting for (invariant 7)."""
+        causes = dict.fromkeys(self._held, self.ailment) if self.ailment else self.stuck
+        self._stuck_since = {each: self._stuck_since.get(each, now) for each in causes if each in self._held}
+        found: dict[NodeId, list[tuple[Attempt, str]]] = {}
+        for attempt, since in self._stuck_since.items():
+            if (held := self._held.get(attempt)) and now - since + STUCK_S >= _STUCK_SHARE * (since - held.since):
+                found.setdefault(held.owner, []).append((attempt, causes[attempt]))
+        return found
 
     def _redirect(self, run: RunId, owner: NodeId, epoch: int) -> None:
         self._epochs.note(run, max(epoch, self._epochs.get(run, 0)))

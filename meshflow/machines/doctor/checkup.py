@@ -39,6 +39,7 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system.time_limit import results_within
 from meshflow.version import OLDEST_BUILD, __version__
+from meshflow.views.hindrances import hindered
 from meshflow.views.nodes import NodeReport, Problem, find_problems, replication_in
 
 T = TypeVar("T")
@@ -120,6 +121,7 @@ class Checkup:
         self._unchecked += [(folder, reason) for folder in findings.unmarked_folders(sites)]
         checked = [site.name for site in sites if site.contacts is not None]
         found = [*self._found, *findings.judge(sites, self._folders, uses), *self._store_findings()]
+        found += self._hindrances(sites)
         return Report(mesh is not None, checked, self._unchecked, found, findings.routes(sites))
 
     # --- the mesh ---
@@ -230,6 +232,14 @@ class Checkup:
                 Finding("no_replica", f"host {host} keeps no replica: {cause}", fix or "see the log of its node")
             )
         return found
+
+    def _hindrances(self, sites: Sequence[Site]) -> list[Finding]:
+        """What the nodes have noticed themselves. A connection that has failed here is a finding already."""
+        ends = {end for site in sites for failure in site.failures for end in (site.id, failure.target)}
+        unreached = [site.member.name for site in sites if site.member and site.id in ends]
+        found = hindered([*self._statuses.values()])
+        found = [each for each in found if each.code in ("ailing_node", "failing_node") or each.node not in unreached]
+        return [Finding(each.code, each.text, each.fix) for each in found]
 
     def _staying_sites(self) -> list[Site]:
         """A node that has left in the meantime is no finding."""

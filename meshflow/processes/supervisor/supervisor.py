@@ -129,6 +129,12 @@ class Supervisor:
         return self._pool.process_ids
 
     @property
+    def pids(self) -> dict[Attempt, int]:
+        """The process of each attempt that was started; 0: it waits for one."""
+        pids = {number: self._pool.process_id(process) for number, process in self._allocator.busy.items()}
+        return {attempt: pids.get(assignment.process, 0) for attempt, assignment in self._jobs.items()}
+
+    @property
     def is_busy(self) -> bool:
         """Whether it has a job."""
         return bool(self._jobs)

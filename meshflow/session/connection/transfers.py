@@ -103,6 +103,10 @@ class Transfers:
         """The host of this node; empty: it is gone."""
         return self._host_of(node)
 
+    def has_detour(self, node: NodeId) -> bool:
+        """Never: nobody passes on the messages of a client."""
+        return False
+
     def gateway_to(self, node: NodeId) -> NodeId:
         """None is needed: a client reaches the nodes that make its calls."""
         return NO_NODE

@@ -33,7 +33,7 @@ from meshflow.labels import without_colors
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.views.nodes import NodeReport
+from meshflow.views.nodes import NodeReport, hindered_nodes
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, check_task
 from meshflow.views.run import DagView, RunView
@@ -116,7 +116,9 @@ def explain_run(
             reason = replace(reason, traceback=view.reason.partition("\n")[2])
         if with_output:
             misfits = dict.fromkeys(text for dag in view.dags.values() for text in dag.misfits)
-            said = (Reason("note", "note:", sentence) for sentence in (*notes.sentences(view.notes), *misfits))
+            problems = () if view.state.is_final else hindered_nodes(reports)
+            sentences = (*notes.sentences(view.notes), *misfits, *(each.text for each in problems))
+            said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
             reason = replace(reason, because=(*reason.because, *said))
         return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
     finder = finder or TaskFinder(view)

@@ -13,9 +13,8 @@ import traceback
 from collections.abc import Sequence
 from dataclasses import fields
 
-from meshflow.testing.sim.faults import FAULT_PROFILES
 from meshflow.testing.sim.report import format_report
-from meshflow.testing.sim.scenario import Scenario, Simulation
+from meshflow.testing.sim.scenario import TROUBLES, Scenario, Simulation
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -73,8 +72,8 @@ def _parser() -> argparse.ArgumentParser:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seed", type=int, default=1, help="what to draw everything from (default: 1)")
     which.add_argument("--seeds", type=_range, metavar="A-B", help="play all these instead, and tell which went wrong")
-    parser.add_argument("--nodes", type=int, default=plain.nodes, help="nodes at the start (default: four or five)")
-    parser.add_argument("--trouble", choices=FAULT_PROFILES, default=plain.trouble, help="how rough (default: usual)")
+    parser.add_argument("--nodes", type=int, default=plain.nodes, help="nodes at the start (default: three to five)")
+    parser.add_argument("--trouble", choices=TROUBLES, default=plain.trouble, help="which faults (default: usual)")
     parser.add_argument("--runs", type=int, default=plain.runs, help=f"workflows to submit (default: {plain.runs})")
     parser.add_argument("--tasks", type=int, default=plain.tasks, help=f"most tasks of a dag (default: {plain.tasks})")
     parser.add_argument("--retry", action="store_true", help="retry what did not complete, under more faults")

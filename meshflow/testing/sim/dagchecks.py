@@ -178,4 +178,4 @@ def _may_fail(history: DagHistory, end: TaskEnded, is_ending: bool) -> bool:
     spec, program = history.definition.spec.tasks[end.task], program_of(history.definition, end.task)
     if own_state(spec, program) is State.FAILED or (is_ending and (program.failures or program.peak_bytes)):
         return True
-    return "was lost" in end.reason and (spec.at_most_once or "that makes" in end.reason)
+    return "was lost" in end.reason and spec.at_most_once

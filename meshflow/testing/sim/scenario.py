@@ -10,10 +10,14 @@ from functools import partial
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
+from meshflow.testing.sim.broken_host import FAULTS, BrokenHost
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
 from meshflow.testing.sim.workloads import CAPACITY, submit_random
+
+TROUBLES = (*FAULT_PROFILES, *FAULTS)
+"""Many faults that come and go, or one of a host that stays."""
 
 FINAL_S = 30.0
 """The seconds within which all runs must end after the end of all faults."""
@@ -31,9 +35,9 @@ class Scenario:
 
     seed: int
     nodes: int = 0
-    """The number of nodes at the start; 0: the seed chooses four or five."""
+    """The number of nodes at the start; 0: three for the fault of one host, and else four or five."""
     trouble: str = "usual"
-    """A name in `FAULT_PROFILES`."""
+    """A name in `TROUBLES`."""
     runs: int = 4
     """The number of workflows to submit."""
     tasks: int = 9
@@ -69,7 +73,7 @@ class Simulation:
         self.views_s = 0.0
         """The seconds from the end of the faults until all views were equal, too."""
         self._rng = random.Random(scenario.seed)
-        self.faults = Faults(self.cluster, FAULT_PROFILES[scenario.trouble], self._rng)
+        self.faults = Faults(self.cluster, FAULT_PROFILES.get(scenario.trouble, FAULT_PROFILES["none"]), self._rng)
 
     def run(self) -> None:
         """Run the simulation, wait until the mesh is quiet, and check every invariant.
@@ -85,9 +89,13 @@ class Simulation:
 
     def _inject_faults(self) -> None:
         scenario = self.scenario
-        for _ in range(scenario.nodes or 4 + scenario.seed % 2):
+        for _ in range(scenario.nodes or (3 if scenario.trouble in FAULTS else 4 + scenario.seed % 2)):
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
+        if scenario.trouble in FAULTS:
+            BrokenHost(self.cluster, scenario.trouble, self._rng).run(scenario.runs)
+            self.faults.heal()
+            return
         within_s = self.faults.profile.seconds
         kinds = {"has_streams": scenario.streams, "has_needs": scenario.needs}
         submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, **kinds)

@@ -79,7 +79,7 @@ class Shell:
 
     def receive(self, sender: NodeId, message: Message) -> bool:
         """Receive a message; a paused node does so after its pause. False: the node is dead."""
-        self.input(lambda core: core.handle(sender, message, self._world.clock.now))
+        self.input(lambda core: core.handle(*core.unwrap(sender, message), self._world.clock.now))
         return self.life.is_alive
 
     def disconnected(self, peer: NodeId) -> None:
@@ -148,8 +148,9 @@ class Shell:
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Send(to=to, message=message):
-                    self._world.send(self.id, to, message)
+                case Send():
+                    routed = self.core.route(effect)
+                    self._world.send(self.id, routed.to, routed.message)
                 case SendTo(address=address, message=message):
                     self._world.send_to(self.id, address, message)
                 case Ask():

@@ -20,6 +20,7 @@ from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.claims import ClaimSettings
+from meshflow.core.standing import Standing
 from meshflow.core.worker.backlog import attempts_of
 from meshflow.ids import NodeId, RunId, dag_run_id, new_node_id
 from meshflow.protocol.effects import Effect
@@ -258,7 +259,7 @@ class _SteadyNode(Node):
 
     def __init__(self, me: Member, settings: NodeSettings, rng: random.Random, view: _StaticView) -> None:
         super().__init__(me, settings, StoredDefinitions(), rng, 0.0)
-        self.membership = view
+        self.membership, self._standing = view, Standing(view, self._registry, self._runs, 0.0)
         self._upkeep.leave(me.id)
         if "workflow" in me.queues:
             self._refresh_members()

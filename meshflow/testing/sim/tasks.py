@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
 from meshflow.core.node import Node
+from meshflow.core.worker.worker import STUCK_S
 from meshflow.ids import workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
@@ -32,6 +33,8 @@ _PEAK_SHARE = 0.5
 _ANSWER_S = 0.0001
 """The seconds for an answer on its way to the process."""
 
+
+_HANG = "waits for a disk that does not answer"
 
 _LONG_S = 0.04
 """After this running time of a task, the other tasks of its chain no longer wait for it."""
@@ -109,6 +112,7 @@ class Tasks:
         """Jobs with their code and their large inputs."""
         self._fetching: dict[Attempt, None] = {}
         """Jobs whose large inputs are on their way."""
+        self._stuck: dict[Attempt, str] = {}
         self._chains: dict[Attempt, _Chain] = {}
         """The chains by their running attempt, or by the first one that will run."""
 
@@ -213,7 +217,8 @@ class Tasks:
         self._world.trace("start", self._core.id, repr(job.attempt))
         self._processes[job.attempt] = process = _Process(job, program, execution)
         self._check_room(job)
-        self._later(program.duration_s * self._life.slowness, process, self._continue)
+        is_doomed = self._life.error or self._life.is_hanging
+        self._later(_KILL_S if is_doomed else program.duration_s * self._life.slowness, process, self._continue)
         if job.attempt in self._chains:
             self._later(_LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
@@ -276,8 +281,11 @@ class Tasks:
 
     def _continue(self, process: _Process) -> None:
         """Send the next signal, or end."""
+        if self._life.is_hanging:
+            self._later(STUCK_S, process, self._on_hang)
+            return
         if process.step == len(process.program.signals):
-            self._end(process, "")
+            self._end(process, self._life.error)
             return
         process.step += 1
         attempt, now = process.job.attempt, self._world.clock.now
@@ -288,6 +296,11 @@ class Tasks:
             self._write(write, process)
             return
         self._core.task_signal(attempt, process.step, process.action, process.arguments(), None, now)
+        self._flush()
+
+    def _on_hang(self, process: _Process) -> None:
+        self._stuck[process.job.attempt] = _HANG
+        self._core.set_stuck(self._stuck, _HANG)
         self._flush()
 
     def _write(self, request: Request, process: _Process) -> None:

@@ -177,6 +177,10 @@ class Lifecycle:
     is_paused: bool = False
     slowness: float = 1.0
     """The factor for the durations of its tasks."""
+    is_hanging: bool = False
+    """Whether its disk does not answer, so that no task ends."""
+    error: str = ""
+    """The error with which all its tasks fail; empty: none."""
     _waiting: list[Callable[[], None]] = field(default_factory=list)
 
     def do(self, action: Callable[[], None]) -> None:

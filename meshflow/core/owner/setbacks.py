@@ -1,0 +1,164 @@
+"""Where the attempts of a dag run have failed or got stuck, and which nodes its tasks avoid for this.
+
+Invariants:
+1. A task avoids the hosts on which it has failed or got stuck, as long as another one fits it as well.
+2. A node is *barred* from a kind of task if it has failed several in a row, and others complete them. It is barred from
+   the whole run if this happens with several kinds. This ends when it completes one, or they fail elsewhere too.
+3. A failure is *excused*, and costs no retry, if the host is a likely cause and the task can go to another one: the
+   node is barred, or it is the task's first failure and the operating system has refused something.
+4. Avoiding never holds a task up for good: among nodes that are all avoided, the least bad ones get it.
+"""
+
+from collections.abc import Sequence
+
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.restriction import Avoided
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.durations import kind_of_name
+from meshflow.ids import NodeId
+from meshflow.protocol.client_messages import Hindrance
+
+_IN_A_ROW = 3
+
+_BARRED, _SAME_HOST, _TRIED = 1, 2, 2
+"""The penalties. A barred node may get what has failed elsewhere, so a wrong bar ends by itself."""
+
+_MAX_QUEUES = 64
+"""Each set of avoided nodes needs a queue. Beyond this number, tasks only avoid the barred nodes."""
+
+_MAX_NOTES, _MAX_CAUSE_LENGTH = 10, 300
+
+_BLAME_S = 600.0
+
+_REFUSALS = (
+    *("No such file or directory", "Permission denied", "No space left on device", "Disk quota exceeded"),
+    *("Read-only file system", "Input/output error", "Stale file handle", "Transport endpoint is not connected"),
+    *("Network is unreachable", "Illegal instruction", "SIGILL", ": not found", "command not found"),
+    *("FileNotFoundError", "PermissionError"),
+)
+"""What the operating system says if a host lacks something that others may have."""
+
+_ALL = ""
+"""In place of a kind."""
+
+
+class Blames:
+    """The nodes that have lately failed what others have completed, in any run of one owner."""
+
+    def __init__(self) -> None:
+        self._found: dict[str, tuple[str, float]] = {}
+
+    def add(self, node: str, text: str, now: float) -> None:
+        """Blame the node of this name."""
+        self._found = {name: each for name, each in self._found.items() if each[1] > now}
+        self._found[node] = text, now + _BLAME_S
+
+    def current(self, now: float) -> list[Hindrance]:
+        """The last one of each node."""
+        return [Hindrance("failing", node, text) for node, (text, until) in self._found.items() if until > now]
+
+
+class Setbacks:
+    """Those of the dag run whose state is `fold`."""
+
+    def __init__(self, fold: DagRun, dispatcher: Dispatcher, blames: Blames) -> None:
+        self.notes: list[str] = []
+        """For the user. The owner removes them."""
+        self.has_changed = False
+        """Whether waiting tasks avoid other nodes now. The owner moves them, and resets this."""
+        self._fold, self._dispatcher, self._blames = fold, dispatcher, blames
+        self._tried: dict[int, dict[NodeId, None]] = {}
+        self._failed: dict[str, dict[NodeId, dict[int, str]]] = {}
+        """By kind and node, the failures that count against the node, each with its cause."""
+        self._barred: dict[str, dict[NodeId, None]] = {}
+        self._proven: dict[tuple[str, NodeId], None] = {}
+        """The kinds that each node has completed."""
+        self._queues: dict[Avoided, None] = {}
+        self._told: dict[tuple[str, NodeId], None] = {}
+
+    @property
+    def is_active(self) -> bool:
+        """Whether any task avoids a node."""
+        return bool(self._tried or self._barred)
+
+    def avoided(self, task: int) -> Avoided:
+        """The nodes and hosts that the next attempt avoids."""
+        barred: dict[str, int] = dict.fromkeys(self._barred_from(self._kind(task)), _BARRED)
+        penalties = dict(barred)
+        for node in self._tried.get(task, ()):
+            penalties |= {node: barred.get(node, 0) + _TRIED, self._dispatcher.host(node) or node: _SAME_HOST}
+        avoided = tuple(sorted(penalties.items()))
+        if avoided not in self._queues and len(self._queues) >= _MAX_QUEUES:
+            return tuple(sorted(barred.items()))
+        self._queues[avoided] = None
+        return avoided
+
+    def failed(self, task: int, node: NodeId, reason: str, candidates: Sequence[NodeId]) -> bool:
+        """An attempt has failed. Returns whether it is excused. The `candidates` could make the next one."""
+        kind, refusal, is_first = self._kind(task), _refusal(reason), task not in self._tried
+        is_split = self._fold.tasks.shapes[task].splits is not None  # It has no retries, and can always be repeated.
+        is_suspect = node in self._barred_from(kind) or (is_first and (is_split or bool(refusal)))
+        failures = self._failed.setdefault(kind, {})
+        for other in [each for each in self._tried.get(task, ()) if each != node and each in failures]:
+            failures[other].pop(task, None)
+            if len(failures[other]) < _IN_A_ROW:
+                self._clear(kind, other)
+        if is_first and (refusal or (kind, node) not in self._proven):
+            failures.setdefault(node, {})[task] = (refusal or reason.partition("\n")[0])[:_MAX_CAUSE_LENGTH]
+        return self.leaves(task, node, candidates) and is_suspect
+
+    def leaves(self, task: int, node: NodeId, candidates: Sequence[NodeId]) -> bool:
+        """The task has no luck on this node. Returns whether one of the `candidates` is on a host that it has not
+        tried."""
+        tried = self._tried.setdefault(task, {})
+        tried[node] = None
+        hosts, barred = [self._dispatcher.host(each) for each in tried], self._barred_from(self._kind(task))
+        return any(self._dispatcher.host(each) not in hosts and each not in barred for each in candidates)
+
+    def completed(self, tasks: Sequence[int], node: NodeId, now: float) -> None:
+        """A node has completed these tasks, which are alike."""
+        kind = self._kind(tasks[0])
+        self._proven[kind, node] = None
+        if not self._failed and not self._tried:
+            return
+        failures = self._failed.get(kind, {})
+        failures.pop(node, None)
+        self._clear(kind, node)
+        retried = [task for task in tasks if self._tried.pop(task, None)]
+        for other, causes in failures.items():
+            cause = next((causes[task] for task in retried if task in causes), "")
+            if len(causes) >= _IN_A_ROW and (cause or self._fold.states[next(iter(causes))].is_final):
+                self._bar(kind, other, cause or next(iter(causes.values())), now)
+            elif _refusal(cause) and self._dispatcher.host(other) != self._dispatcher.host(node):
+                self._tell(_ALL, other, f"has failed a task {kind!r} that another host has completed: {cause}", now)
+                if sum(other in each for each in self._failed.values()) >= _IN_A_ROW:
+                    self._bar(_ALL, other, cause, now)
+
+    def _bar(self, kind: str, node: NodeId, cause: str, now: float) -> None:
+        if node not in self._barred.setdefault(kind, {}):
+            self._barred[kind][node], self.has_changed = None, True
+            tasks = f"the tasks {kind!r}" if kind else "the tasks"
+            self._tell(f"barred {kind}", node, f"fails {tasks} that others complete, and gets no more: {cause}", now)
+
+    def _clear(self, kind: str, node: NodeId) -> None:
+        for each in [each for each in (kind, _ALL) if node in self._barred.get(each, ())]:
+            del self._barred[each][node]
+            self.has_changed = True
+
+    def _barred_from(self, kind: str) -> list[NodeId]:
+        return [*self._barred.get(kind, ()), *self._barred.get(_ALL, ())]
+
+    def _tell(self, topic: str, node: NodeId, text: str, now: float) -> None:
+        name, host = self._dispatcher.name(node), self._dispatcher.host(node)
+        self._blames.add(name, text, now)
+        if (topic, node) not in self._told and len(self._told) < _MAX_NOTES:
+            self._told[topic, node] = None
+            self.notes.append(f"node {name}{host and f' on {host}'} {text}")
+
+    def _kind(self, task: int) -> str:
+        return self._fold.mapped_name(task) or kind_of_name(self._fold.tasks.names[task])
+
+
+def _refusal(reason: str) -> str:
+    """The first line of a reason with one of the `_REFUSALS`; empty: there is none."""
+    return next((line.strip() for line in reason.split("\n") if any(each in line for each in _REFUSALS)), "")

@@ -1,0 +1,104 @@
+"""How a node judges itself: whether it is well, and whether it is the one that is cut off.
+
+Invariants:
+1. A node whose store does not answer, or whose disk hangs, says so in its record (`Member.ailment`). It then gets only
+   the work that no other node can do.
+2. While it stands back (`owner/pulses.py`), the members that it has declared dead for their silence stay members for
+   its runs. Their next owner would otherwise find the attempts on those nodes lost. If no other node takes the runs,
+   this ends after `_PATIENCE` answers of the store.
+"""
+
+import math
+
+from meshflow.core.membership.membership import Membership
+from meshflow.core.owner.owner import Owner
+from meshflow.core.upkeep.node_list import NodeRegistry
+from meshflow.ids import NodeId
+from meshflow.protocol.client_messages import Hindrance
+from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
+from meshflow.protocol.member import Member
+
+MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
+
+NO_STORE = "gets no answer from the store"
+
+_PATIENCE = 12
+
+_STORE_STEP_S, _STORE_STEPS = 1.0, 3
+"""A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
+
+_RECOVERY_S = 15.0
+"""Within this time, all nodes find a store that is back."""
+
+_STORE_IDLE_S = 3.0
+"""Within this time, every node asks its store something."""
+
+
+class Standing:
+    """The standing of the node with these machines."""
+
+    def __init__(self, membership: Membership, registry: NodeRegistry, runs: Owner, now: float) -> None:
+        self.disk_ailment = ""
+        """As in `Member`, according to the shell."""
+        self._membership, self._registry, self._runs = membership, registry, runs
+        self._spared: dict[NodeId, tuple[Member, int]] = {}
+        """The members of invariant 2, each with the number of the answer at which this ends."""
+        self._missed_count, self._store_due_at = 0, now + _STORE_IDLE_S
+        self._steady_at = now
+
+    @property
+    def members(self) -> list[Member]:
+        """The nodes, as the runs of this one see them."""
+        return [*self._membership.nodes(), *(member for member, _ in self._spared.values())]
+
+    @property
+    def ailment(self) -> str:
+        """As in `Member`."""
+        return self.disk_ailment or (NO_STORE if self._missed_count >= _STORE_STEPS else "")
+
+    def store_answered(self, now: float) -> None:
+        """The store has answered something."""
+        self._steady_at = now + _RECOVERY_S if self._missed_count else self._steady_at
+        self._missed_count, self._store_due_at = 0, now + _STORE_IDLE_S
+
+    def is_steady(self, now: float) -> bool:
+        """Whether the store has answered all the time. Only then is a node that lacks its answers the one to blame."""
+        return not self._missed_count and self._steady_at <= now < self._store_due_at
+
+    def spares(self, event: MemberEvent, now: float) -> bool:
+        """Something has happened to a member. Returns whether it is a death that the runs are not to know yet."""
+        member, pulses = event.member, self._runs.pulses
+        has_ended = isinstance(event, MemberLeft) or (isinstance(event, MemberDied) and event.has_crashed)
+        pulses.note_end(member.id, is_certain=has_ended)
+        self._spared.pop(member.id, None)
+        if isinstance(event, MemberSuspected | MemberDied) and not (has_ended or member.is_keeper):
+            self._registry.suspect(now)
+            if isinstance(event, MemberDied) and self._registry.stands_back:
+                self._spared[member.id] = member, pulses.read_count + _PATIENCE
+        return member.id in self._spared
+
+    def update(self, now: float) -> list[NodeId]:
+        """Must be called after each batch of input. Returns the members that are no longer spared."""
+        if now >= self._store_due_at:
+            self._missed_count += 1
+            self._store_due_at = now + _STORE_STEP_S if self._missed_count < _STORE_STEPS else math.inf
+        stands_back, count = self._registry.stands_back, self._runs.pulses.read_count
+        over = [node for node, (_, last) in self._spared.items() if not stands_back or count >= last]
+        for node in over:
+            del self._spared[node]
+        return over
+
+    def deadline(self) -> float:
+        """When `update` is next due without any input."""
+        return self._store_due_at
+
+    def hindrances(self, now: float) -> tuple[Hindrance, ...]:
+        """What this node has found wrong with others."""
+        members, reach = self._membership.members, self._membership.reach(now)
+        found = [Hindrance("deaf", member.name, member.address) for member in self._membership.deaf(now)]
+        found += [
+            Hindrance("cut_off", each.name, each.address) for each in self._registry.strays() if each.reach <= reach
+        ]
+        detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
+        found += [Hindrance("cut_link", members[peer].name, members[helper].name) for peer, helper in detours]
+        return (*found, *self._runs.blames.current(now))

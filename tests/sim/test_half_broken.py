@@ -1,0 +1,149 @@
+"""Single situations with a host that half works. `test_faults.py` plays many at random."""
+
+from collections import Counter
+
+import pytest
+
+from meshflow.protocol.events import RunClaimed
+from meshflow.protocol.records import Noted, State
+from meshflow.testing.sim.checks import check_all, log_of
+from meshflow.testing.sim.cluster import Cluster
+from meshflow.testing.sim.programs import Program, define, workflow
+from meshflow.testing.sim.workloads import flat
+from meshflow.views.hindrances import hindered
+
+NO_FOLDER = "FileNotFoundError: [Errno 2] No such file or directory: '/data/a.h5'"
+
+
+def mesh(count=3):
+    cluster = Cluster(1)
+    nodes = [cluster.add_node() for _ in range(count)]
+    cluster.run(1.0)
+    return cluster, nodes
+
+
+def submit(cluster, count, program, **options):
+    tasks = {f"load_{number}": program for number in range(count)}
+    dag = define("main", tasks, [], dict.fromkeys(tasks, options))
+    return cluster.submit(workflow("study", [dag]), [dag])
+
+
+def end_of(cluster, run, seconds=120.0):
+    assert cluster.run_until_final(seconds)
+    return cluster.record(run).state
+
+
+def starts(cluster):
+    return Counter(each.node for each in cluster.world.executions)
+
+
+def takeovers(cluster):
+    return [event for _, _, event in cluster.world.events if isinstance(event, RunClaimed) and event.is_takeover]
+
+
+def problems(cluster, nodes):
+    return [(each.code, each.text) for each in hindered([cluster.nodes[node].core.status for node in nodes])]
+
+
+def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_named():
+    cluster, (*healthy, bad) = mesh()
+    cluster.nodes[bad].life.error = NO_FOLDER
+    run = submit(cluster, 3000, Program(0.05))
+    assert end_of(cluster, run) is State.COMPLETED
+    assert starts(cluster)[bad] < 300
+    text = f"node n3 on host3 fails the tasks 'load' that others complete, and gets no more: {NO_FOLDER}"
+    assert problems(cluster, [*healthy, bad]) == [("failing_node", text)]
+    assert Noted(f"hosts: {text}") in [each for batch in log_of(cluster, f"{run}/main:1") for each in batch.entries]
+
+
+@pytest.mark.parametrize(
+    ("error", "retries", "hosts"), [("ValueError: no", 0, 1), ("ValueError: no", 2, 3), (NO_FOLDER, 0, 2)]
+)
+def test_a_task_that_fails_anywhere_has_each_attempt_on_another_host_and_blames_none(error, retries, hosts):
+    cluster, nodes = mesh()
+    for node in nodes:
+        cluster.nodes[node].life.error = error
+    assert end_of(cluster, submit(cluster, 1, Program(), retries=retries)) is State.FAILED
+    assert ([*starts(cluster).values()], problems(cluster, nodes)) == ([1] * hosts, [])
+
+
+@pytest.mark.parametrize(("count", "options"), [(1, {}), (3, {"at_most_once": True})])
+def test_there_is_no_second_opinion_on_one_host_or_for_a_task_that_may_run_once(count, options):
+    cluster, nodes = mesh(count)
+    for node in nodes:
+        cluster.nodes[node].life.error = NO_FOLDER
+    assert end_of(cluster, submit(cluster, 1, Program(), **options)) is State.FAILED
+    assert starts(cluster).total() == 1
+
+
+def test_tasks_that_always_fail_at_first_leave_all_hosts_at_work():
+    cluster, nodes = mesh()
+    assert end_of(cluster, submit(cluster, 90, Program(0.2, failures=1), retries=1)) is State.COMPLETED
+    assert min(starts(cluster)[node] for node in nodes) > 40
+
+
+def test_the_halves_of_a_split_mesh_take_no_runs_from_each_other():
+    cluster, nodes = mesh(5)
+    for _ in range(6):
+        cluster.submit(*flat(1, 40.0))
+    cluster.run(1.0)
+    cluster.network.cut(nodes[:3], nodes[3:])
+    cluster.network.cut(nodes[3:], nodes[:3])
+    assert cluster.run_until_final(200.0)
+    check_all(cluster)
+    assert takeovers(cluster) == []
+
+
+def test_the_last_node_goes_on_when_the_other_hosts_lose_their_power():
+    cluster, nodes = mesh()
+    run = cluster.submit(*flat(6, 2.0))
+    cluster.run(1.0)
+    for node in nodes[1:]:
+        cluster.kill(node, with_host=True)
+    assert end_of(cluster, run, 30.0) is State.COMPLETED
+
+
+def test_an_outage_of_the_store_moves_no_task_and_no_run():
+    cluster, nodes = mesh()
+    run = cluster.submit(*flat(4, 60.0))
+    cluster.run(1.0)
+    cluster.store_faults.cut_off = dict.fromkeys(nodes)
+    cluster.run(20.0)
+    assert problems(cluster, nodes) == []
+    for node in nodes:
+        del cluster.store_faults.cut_off[node]
+        cluster.run(1.0)
+    assert (end_of(cluster, run), starts(cluster).total(), takeovers(cluster)) == (State.COMPLETED, 4, [])
+
+
+def test_hours_of_work_outlast_a_short_hitch_of_their_disk():
+    cluster, _ = mesh(2)
+    run = cluster.submit(*flat(1, 300.0))
+    cluster.run(200.0)
+    ((attempt, node),) = [(each.attempt, cluster.nodes[each.node].core) for each in cluster.world.executions]
+    node.set_stuck({attempt: "hangs"}, "hangs")
+    cluster.run(20.0)
+    assert starts(cluster).total() == 1
+    cluster.run(20.0)
+    assert [*starts(cluster).values()] == [1, 1]
+    assert end_of(cluster, run, 400.0) is State.COMPLETED
+
+
+def test_a_cut_link_is_named_once_and_forgotten_when_it_works_again():
+    cluster, nodes = mesh()
+    cluster.network.cut(nodes[:1], nodes[1:2])
+    cluster.network.cut(nodes[1:2], nodes[:1])
+    cluster.run(8.0)
+    text = "the link between node n1 on host1 and n2 is cut; their messages go through n3"
+    assert problems(cluster, nodes) == [("link_cut", text)]
+    cluster.network.heal()
+    cluster.run(3.0)
+    assert problems(cluster, nodes) == []
+
+
+def test_a_deaf_node_is_named_with_its_port():
+    cluster, nodes = mesh(2)
+    cluster.network.cut(nodes, [deaf := cluster.add_node()])
+    cluster.run(15.0)
+    ((code, text),) = problems(cluster, nodes)
+    assert (code, text.startswith("node n3 on host3 sends messages, but"), deaf in text) == ("deaf_node", True, True)
