@@ -16,7 +16,7 @@ from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.definitions import Definitions
 from meshflow.core.owner.owner import Owner
-from meshflow.core.standing import NO_STORE, MemberEvent, Standing
+from meshflow.core.standing import MemberEvent, Standing
 from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.core.upkeep.schedules import Calendar
 from meshflow.core.upkeep.upkeep import Upkeep, UpkeepPurpose
@@ -51,7 +51,7 @@ from meshflow.protocol.events import (
 )
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import value_key
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import NO_STORE, Member, Status
 from meshflow.protocol.messages import (
     Booked,
     Cancel,

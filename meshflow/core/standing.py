@@ -16,11 +16,9 @@ from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import NO_STORE, Member
 
 MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
-
-NO_STORE = "gets no answer from the store"
 
 _PATIENCE = 12
 

@@ -6,10 +6,10 @@ from collections.abc import Container, Mapping
 from meshflow.core.worker.worker import STUCK_S
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import Job
+from meshflow.protocol.member import NO_DISK
 from meshflow.system.hangs import Hangs
 from meshflow.system.process_tree import tree_of
 
-_DISK = "waits for a disk that does not answer"
 _LINK = "gets its input too slowly"
 
 _LOOK_S = 1.9
@@ -35,11 +35,11 @@ class Stalls:
             waits = self._hangs.look(tree_of(os.getpid()) if pids or self._is_waiting else (), now)
             self._hanging = [pid for pid, seconds in waits.items() if seconds >= STUCK_S]
             self._is_waiting, self._look_at = bool(waits), now if waits else now + _LOOK_S
-            self.ailment = _DISK if self._hanging else ""
+            self.ailment = NO_DISK if self._hanging else ""
         stuck = {
             attempt: _LINK for attempt, job in fetching.items() if any(each.blob in crawling for each in job.blobs)
         }
         for attempt, pid in pids.items() if self._hanging else ():
             if not pid or any(each in self._hanging for each in tree_of(pid)):
-                stuck[attempt] = _DISK
+                stuck[attempt] = NO_DISK
         return stuck

@@ -13,6 +13,10 @@ MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
 
 
+NO_STORE, NO_DISK = "gets no answer from the store", "waits for a disk that does not answer"
+"""The ailments of members."""
+
+
 class Status(IntEnum):
     """The believed status of a member. For the same incarnation, the higher one counts (SWIM, section 4.2)."""
 

@@ -3,9 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.findings import listed
-from meshflow.core.standing import NO_STORE
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import NO_STORE, Member, Status
 from meshflow.protocol.structs import Struct
 
 

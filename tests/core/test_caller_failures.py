@@ -9,13 +9,13 @@ from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
-from meshflow.protocol.member import PoolOffer
+from meshflow.protocol.member import NO_DISK, PoolOffer
 from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.resources import MAX_AMOUNT
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, RUN, member
-from tests.core.calling import CALLS, CODE, GPU, ONCE, Calling, batch, done, failed, out
+from tests.core.calling import CALLS, CODE, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
 
 # --- nodes that go, and what gets lost ---
 
@@ -328,3 +328,27 @@ def test_call_whose_input_is_gone_goes_back_to_the_shell_and_ends_with_its_clien
     assert calling.caller.lacking == [(tuple(calls), CODE, ("key",))]
     calling.caller.close()
     assert calling.pop_ended() == [CallResults(tuple(calls), reason="its client was closed")]
+
+
+# --- nodes that half work ---
+
+
+def test_a_node_that_answers_no_question_is_left_out_for_a_while_if_another_can_replace_it() -> None:
+    calling, _, _ = out(b"7")
+    both, silent = [member(ANN), member(BOB)], calling.caller.silent
+    used = []
+    for now in (3.0, 6.0, 9.0):
+        calling.flush(now)
+        used.append(len(silent.without(both, now)))
+    assert used == [2, 2, 1]
+    assert silent.without(both[:1], 10.0) == both[:1]
+    assert silent.without(both, 70.0) == both
+
+
+@pytest.mark.parametrize(("function", "is_moved"), [(SQUARE, True), (ONCE, False)])
+def test_a_call_whose_disk_hangs_goes_to_another_node(function: Function, is_moved: bool) -> None:
+    calling, _, attempt = out(b"7", function)
+    calling.caller.set_members([member(ANN, ailment=NO_DISK), member(BOB)])
+    calling.grant(BOB, 1)
+    calling.hear(ANN, Holding((attempt,), 1, 1, stuck=((attempt, NO_DISK),)))
+    assert (len(calling.pop(ANN, Cancel)), len(calling.jobs(BOB))) == (is_moved, is_moved)

@@ -37,7 +37,7 @@ from meshflow.tasks import PythonTask
 
 def work(data, store, signal, context):
     if not Path(os.environ["MESHFLOW_TEST_FOLDER"], "gate").exists():
-        time.sleep(0.25)
+        time.sleep(2)
 
 tasks = [PythonTask(name=f"t{number}", callback=work) for number in range(120)]
 d = Dag("busy")
@@ -94,9 +94,8 @@ def ends(run: RunHandle) -> list[str]:
 
 @STRESS
 def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[Host], make_mesh: MakeMesh) -> None:
-    """Two hosts that share a store lose sight of each other: each takes the other for dead and its runs over. The store
-    takes the entries of one owner at a time, so every task has one recorded end all the same. The tasks are long enough
-    for a claim to come between two entries of the rival."""
+    """Two hosts that share a store lose sight of each other, and the owner stands still until the other has taken its
+    run. The store takes the entries of one owner at a time, so every task has one recorded end all the same."""
     first = make_mesh("a", prefix=hosts[0].prefix)
     first.expect_silence()
     store = {"MESHFLOW_STATE_DIR": first.environment["MESHFLOW_STATE_DIR"], "MESHFLOW_STORE__URL": "embedded"}
@@ -110,15 +109,24 @@ def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[Host], make_me
     eventually(lambda: refused_append_counts(first) == {"first": 0, "second": 0}, "both nodes are seen")
     submitted = first.cli("submit", str(first.write("busy.py", BUSY)), "--keep-data")
     assert submitted.returncode == 0, submitted.stderr
+    dag_run, sides = f"{submitted.stdout.strip()}/busy:1", {"first": first, "second": second}
+
+    def claims() -> list[Claimed]:
+        return [entry for entry in log_entries(first, dag_run) if isinstance(entry, Claimed)]
+
+    before = eventually(claims, "the run has an owner")
+    nodes = json.loads(first.cli("nodes", "-o", "json").stdout)["items"]
+    (owner,) = [node["name"] for node in nodes if node["id"] == before[-1].node]
     hosts[1].plug(is_in=False)
-    sides = (first, second)
-    eventually(lambda: any(any(refused_append_counts(side).values()) for side in sides), "an append is refused")
-    for side in sides:
+    sides[owner].signal(owner, signal.SIGSTOP)
+    eventually(lambda: claims()[-1].node != before[-1].node, "the run is taken over")
+    sides[owner].signal(owner, signal.SIGCONT)
+    for side in sides.values():
         (side.work / "gate").touch()
     hosts[1].plug(is_in=True)
     done = first.cli("logs", "-f", submitted.stdout.strip())
     assert done.returncode == 0, done.stderr
-    entries = log_entries(first, f"{submitted.stdout.strip()}/busy:1")
+    entries = log_entries(first, dag_run)
     recorded = Counter(entry.task for entry in entries if isinstance(entry, TaskEnded) and not entry.retry)
     assert recorded == dict.fromkeys(range(120), 1)
     epochs = [entry.epoch for entry in entries if isinstance(entry, Claimed)]

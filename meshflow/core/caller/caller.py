@@ -23,6 +23,7 @@ from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults, HeldValue, old_nodes_error, too_large_error
 from meshflow.core.caller.serialized_batch import REFERENCES_BUILD, SerializedBatch, Serializer, serialize_whole
+from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
@@ -34,7 +35,7 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsNeeded
 from meshflow.protocol.client_messages import OpenCalls
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import BatchJob, Input, Job, LeaseJob
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import NO_DISK, Member
 from meshflow.protocol.messages import (
     Booked,
     Cancel,
@@ -109,6 +110,8 @@ class Caller:
         self._serialize = serialize
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
+        self.silent = SilentNodes()
+        """The shell leaves these out of the members."""
         self._asked_at = -math.inf
         self._report_at = math.inf
         self._report_s = _FIRST_REPORT_S
@@ -288,6 +291,7 @@ class Caller:
 
     def handle(self, sender: NodeId, message: Message, now: float) -> list[Effect]:
         """Process a message from a node."""
+        self.silent.heard(sender)
         match message:
             case Demand(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
@@ -302,6 +306,7 @@ class Caller:
                 return self._reports(sender, message, now)
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._demand(sender, granted, received, now)
+                self._give_up(sender, [attempt for attempt, cause in message.stuck if cause == NO_DISK])
                 return self._on_holding(sender, attempts, now, is_answer=answers == self._run)
             case _:
                 pass
@@ -367,6 +372,16 @@ class Caller:
         effects: list[Effect] = [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]
         return [*effects, Send(sender, Cancel(stale))] if stale else effects
 
+    def _give_up(self, node: NodeId, stuck: Sequence[Attempt]) -> None:
+        """Send stuck calls again, once, if their node gets no more of them. It is then told to end them."""
+        for attempt in stuck:
+            calls = self._batches.get(attempt.task, ()) if self._active.is_current(attempt, node) else ()
+            if not calls or calls[0].function.at_most_once or any(call.loss_count for call in calls):
+                continue
+            able = self._dispatcher.able(calls[0].function.queue, calls[0].function.needs)
+            if able and node not in able:
+                self._lose(self._take(attempt.task), f"its node {NO_DISK}")
+
     def disconnected(self, node: NodeId) -> list[Effect]:
         """The connection to a node broke. The next message is the first that the node receives after the connection is
         back, so that it does not consider this client gone."""
@@ -400,6 +415,7 @@ class Caller:
         if now >= self._ask_at():
             self._asked_at = now
             silent = self._active.ask(now - self._settings.silent_s, now)
+            self.silent.asked(silent, now)
             effects += [Send(node, Owned(self._run, _EPOCH)) for node in silent]
         return effects + self._report(now)
 

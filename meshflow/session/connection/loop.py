@@ -712,7 +712,8 @@ class ClientLoop:
             self._status_node = None
 
     def _update_members(self, members: Sequence[Member]) -> None:
-        alive = {each.id: each for each in members if each.status <= Status.SUSPECT and not each.is_outdated}
+        living = [each for each in members if each.status <= Status.SUSPECT and not each.is_outdated]
+        alive = {each.id: each for each in self._caller.silent.without(living, time.monotonic())}
         self._members, self._by_id = list(alive.values()), alive
         self._has_earlier_nodes = any(member.build < REFERENCES_BUILD for member in self._members)
         for node in [node for node in self._addresses if node not in alive]:

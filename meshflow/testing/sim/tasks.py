@@ -14,6 +14,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
 from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJob, TaskJob
 from meshflow.protocol.keys import Part, part_key, value_key
+from meshflow.protocol.member import NO_DISK
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
@@ -33,8 +34,6 @@ _PEAK_SHARE = 0.5
 _ANSWER_S = 0.0001
 """The seconds for an answer on its way to the process."""
 
-
-_HANG = "waits for a disk that does not answer"
 
 _LONG_S = 0.04
 """After this running time of a task, the other tasks of its chain no longer wait for it."""
@@ -299,8 +298,8 @@ class Tasks:
         self._flush()
 
     def _on_hang(self, process: _Process) -> None:
-        self._stuck[process.job.attempt] = _HANG
-        self._core.set_stuck(self._stuck, _HANG)
+        self._stuck[process.job.attempt] = NO_DISK
+        self._core.set_stuck(self._stuck, NO_DISK)
         self._flush()
 
     def _write(self, request: Request, process: _Process) -> None:
