@@ -2,6 +2,7 @@
 
 A guest counts down on its own clock, because the signals of batch systems differ between sites and versions. First it
 drains. Shortly before its end it *cuts* the tasks that still run, and leaves. Their owners try them again.
+Tasks with `resumes` are ended when the drain begins, and have until the cut to write their checkpoints.
 """
 
 import math
