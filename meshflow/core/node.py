@@ -183,9 +183,9 @@ class Node:
         return effects
 
     def set_stuck(self, attempts: Mapping[Attempt, str], ailment: str = "") -> None:
-        """These attempts make no progress here, each for this cause. `ailment` is for the node's record, if its disk
+        """These attempts make no progress here, each for this cause. `ailment` is for the node's record, if its host
         is the cause."""
-        self._worker.stuck, self._standing.disk_ailment = attempts, ailment
+        self._worker.stuck, self._standing.host_ailment = attempts, ailment
 
     def drain(self, now: float) -> list[Effect]:
         """Accept no new jobs, return jobs that have not started, and let the others finish. Then `is_drained` is
@@ -316,7 +316,7 @@ class Node:
                 stuck = [each for each in message.stuck if each[1] != NO_STORE or self._standing.is_steady(now)]
                 return self._runs.on_holding(sender, attempts, now, answers, stuck)
             case Cancel(attempts=attempts):
-                return self._worker.cancel(attempts)
+                return self._worker.cancel(attempts, are_lost=message.are_lost)
             case Stopping(run=run):
                 return self._worker.stopping(run)
             case Wanted(wants=wants, is_caller=is_caller):

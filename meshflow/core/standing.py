@@ -1,7 +1,7 @@
 """How a node judges itself: whether it is well, and whether it is the one that is cut off.
 
 Invariants:
-1. A node whose store does not answer, or whose disk hangs, says so in its record (`Member.ailment`). It then gets only
+1. A node whose store, disk or link fails it says so in its record (`Member.ailment`). It then gets only
    the work that no other node can do.
 2. While it stands back (`owner/pulses.py`), the members that it has declared dead for their silence stay members for
    its runs. Their next owner would otherwise find the attempts on those nodes lost. If no other node takes the runs,
@@ -36,7 +36,7 @@ class Standing:
     """The standing of the node with these machines."""
 
     def __init__(self, membership: Membership, registry: NodeRegistry, runs: Owner, now: float) -> None:
-        self.disk_ailment = ""
+        self.host_ailment = ""
         """As in `Member`, according to the shell."""
         self._membership, self._registry, self._runs = membership, registry, runs
         self._spared: dict[NodeId, tuple[Member, int]] = {}
@@ -52,7 +52,7 @@ class Standing:
     @property
     def ailment(self) -> str:
         """As in `Member`."""
-        return self.disk_ailment or (NO_STORE if self._missed_count >= _STORE_STEPS else "")
+        return self.host_ailment or (NO_STORE if self._missed_count >= _STORE_STEPS else "")
 
     def store_answered(self, now: float) -> None:
         """The store has answered something."""

@@ -56,7 +56,7 @@ from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
 from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
-from meshflow.protocol.keys import RESULT_PREFIXES
+from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
@@ -464,6 +464,7 @@ class NodeLoop:
         earlier = b"" if result is None else finished.value.inline  # of a batch of calls
 
         def saved(value: Value | Refused) -> None:
+            self._stalls.saving.pop(report.attempt, None)
             if isinstance(value, Refused):
                 self._fail(report.attempt, f"its result cannot be kept: {value.reason}")
             elif split is not None:
@@ -472,6 +473,7 @@ class NodeLoop:
                 self._report_finished(replace(report, value=replace(value, inline=earlier)))
 
         data, must_store = result or finished.value.inline, self.node.must_store(finished)
+        self._stalls.saving[report.attempt] = value_key(report.attempt, persist=persist)
         self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
 
     def _report_finished(self, finished: Finished) -> None:

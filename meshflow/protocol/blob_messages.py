@@ -72,7 +72,7 @@ class BlobAt(Struct, tag=34):
     data: bytes = b""
     """A piece of the blob, in place of a port."""
     start: int = 0
-    """Where this piece begins."""
+    """Where this piece begins; with `is_pending`, how much of an offered blob has arrived."""
     copy: NodeId = NO_NODE
     """A node with a copy, which should be asked instead."""
     is_pending: bool = False

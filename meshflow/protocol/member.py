@@ -13,8 +13,11 @@ MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
 
 
-NO_STORE, NO_DISK = "gets no answer from the store", "waits for a disk that does not answer"
-"""The ailments of members."""
+NO_STORE = "gets no answer from the store"
+NO_DISK = "waits for a disk that does not answer"
+NO_LINK = "sends its results too slowly"
+AILMENTS = {NO_STORE: "its way to the store", NO_DISK: "its disks and mounts", NO_LINK: "its network"}
+"""The ailments of members, each with the place of its cause."""
 
 
 class Status(IntEnum):

@@ -301,6 +301,8 @@ class Cancel(Struct, tag=13):
     """Owner to node: end these attempts. Their results are not needed if they are outdated."""
 
     attempts: tuple[Attempt, ...]
+    are_lost: bool = False
+    """Whether their jobs were lost on the way, and must not start if they still arrive."""
 
 
 class Stopping(Struct, tag=14):

@@ -108,12 +108,18 @@ class _BlobRequest(Struct, frozen=False):
     followers: dict[tuple[NodeId, int], AskBlob] = field(default_factory=dict)
     """The requests of others for this blob, which are answered when it is here."""
 
+    taken_bytes: int = 0
+    """How much of an offered blob the node with the store has said to have."""
     sizes: deque[int] = field(default_factory=lambda: deque(maxlen=_CRAWL_ASKS + 1))
-    """The bytes that had arrived at each of the last pauses."""
+    """The `moved_bytes` at each of the last pauses."""
 
     @property
     def is_arriving(self) -> bool:
         return self.connection is not None or self.file is not None
+
+    @property
+    def moved_bytes(self) -> int:
+        return self.connection.received_bytes if self.connection else len(self.file or b"") or self.taken_bytes
 
     def end(self) -> None:
         """Stop waiting for the blob."""
@@ -149,7 +155,7 @@ class Exchange:
 
     @property
     def crawling(self) -> list[str]:
-        """The keys of the blobs that arrive so slowly that a link must be at fault."""
+        """The keys of the blobs that come or go so slowly that a link must be at fault."""
         arriving = [each for each in self._requests.values() if each.sizes]
         if sum(each.sizes[-1] - each.sizes[0] for each in arriving) >= _CRAWL_BYTES:
             return []
@@ -217,8 +223,8 @@ class Exchange:
         if request.connection is not None and self._node.has_detour(request.holder):
             self._turn_to(number, request.holder)
             return
-        if received_bytes := request.connection.received_bytes + 1 if request.connection else len(request.file or b""):
-            request.sizes.append(received_bytes)
+        if request.is_arriving or request.taken_bytes:
+            request.sizes.append(request.moved_bytes)
         request.ask_count += 1
         may_detour = is_overdue and not (request.origin or request.is_for_store)
         if may_detour and (gateway := self._node.gateway_to(request.holder)):
@@ -278,7 +284,7 @@ class Exchange:
         if request is None or request.holder != sender or request.connection is not None:
             return
         if answer.is_pending:
-            request.ask_count = 0
+            request.ask_count, request.taken_bytes = 0, answer.start
         elif answer.data:
             self._on_piece(request, answer)
         elif request.file is not None and (answer.copy or answer.size_bytes):  # The answer to a repeated request.
@@ -350,6 +356,8 @@ class Exchange:
     def _on_request(self, sender: NodeId, ask: AskBlob) -> None:
         """Another node needs a blob from here, or needs it in the store."""
         if (sender, ask.number) in self._busy:
+            if ask.is_offered and (arriving := self._arriving(ask.key)) is not None:
+                self._node.send(sender, BlobAt(ask.number, is_pending=True, start=max(1, arriving.moved_bytes)))
             return
         memory_file = self._node.find(ask.key)
         if memory_file is not None:

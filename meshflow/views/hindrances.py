@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from meshflow.core.findings import listed
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import NO_STORE, Member, Status
+from meshflow.protocol.member import AILMENTS, NO_STORE, Member, Status
 from meshflow.protocol.structs import Struct
 
 
@@ -57,5 +57,5 @@ def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
             text = f"node {each.name} on {each.host} {each.ailment}, so others get its work"
-            fix = "look at its way to the store" if each.ailment == NO_STORE else "look at its disks and mounts"
+            fix = f"look at {AILMENTS.get(each.ailment, 'its log')}"
             yield Hindered(each.name, "ailing_node", text, fix)

@@ -297,7 +297,10 @@ def test_attempt_unknown_to_its_node_is_requeued() -> None:
     driven.hand_out(0, 1, now=0.0)
     assert driven.owner.on_holding(ANN, [attempt(1)], 2.0) == []
     why = "its node does not know of it"
-    assert driven.owner.on_holding(ANN, [attempt(1)], 2.1) == [requeued("a", 1, why)]
+    assert driven.owner.on_holding(ANN, [attempt(1)], 2.1) == [
+        Send(ANN, Cancel((attempt(0),), are_lost=True)),
+        requeued("a", 1, why),
+    ]
     assert lost(0, 1, why) in driven.write().entries
     assert driven.queued() == [0]
 

@@ -315,6 +315,13 @@ def test_cancel_kills_running_attempts_and_returns_queued_ones() -> None:
     assert sent(working.worker.flush(0.0), Reports) == [reports(Returned(attempt(1)))]
 
 
+def test_a_job_that_arrives_after_it_was_given_up_does_not_start() -> None:
+    working = Working(slots=2)
+    working.worker.cancel([attempt(0)], are_lost=True)
+    working.get(attempt(0), attempt(1))
+    assert [each for each, _, _ in working.worker.running] == [attempt(1)]
+
+
 def test_failure_of_cancelled_attempt_is_reported_as_cancelled_but_success_is_kept() -> None:
     working = Working(slots=2)
     working.run(0, 1)

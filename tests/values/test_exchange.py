@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import os
 import socket
+import threading
 import time
 from collections.abc import Awaitable, Callable
 
@@ -31,6 +32,7 @@ class Node:
         self.blobs: dict[str, MemoryFile] = {}
         self.stored: list[str] = []
         self.gateways: dict[NodeId, NodeId] = {}
+        self.detours: list[NodeId] = []
         self.told: list[AskBlob | BlobAt] = []
         self.exchange = Exchange(self.id, "127.0.0.1", asyncio.get_running_loop(), self)
 
@@ -61,7 +63,7 @@ class Node:
         return "127.0.0.1" if node in self.nodes else ""
 
     def has_detour(self, node: NodeId) -> bool:
-        return False
+        return node in self.detours
 
     def gateway_to(self, node: NodeId) -> NodeId:
         """As the test has set it."""
@@ -278,5 +280,34 @@ def test_local_fetch_falls_back_to_tcp_without_unix_socket() -> None:
             squatter.bind(handover._address_of(other.id))
             assert await other.fetched_from(holder, "a") == DATA
         assert isinstance(holder.told[0], BlobAt)
+
+    play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+def test_value_behind_a_cut_link_comes_in_messages() -> None:
+    async def story(holder: Node, other: Node) -> None:
+        other.detours.append(holder.id)
+        assert await other.fetched_from(holder, "a") == DATA
+        assert b"".join(each.data for each in holder.told if isinstance(each, BlobAt)) == DATA
+
+    play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+def test_both_sides_see_that_a_value_for_the_store_crawls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_RETRY_S", 0.01)
+    is_over = threading.Event()
+    monkeypatch.setattr(transfer.Connection, "receive", lambda *_: is_over.wait(PATIENCE_S))
+
+    async def story(holder: Node, other: Node) -> None:
+        holder.exchange.offer_to_store(RUN, "a", other.id, lambda _: None)
+        assert holder.exchange.crawling == []
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                while (holder.exchange.crawling, other.exchange.crawling) != (["a"], ["a"]):
+                    await asyncio.sleep(0.01)
+        finally:
+            is_over.set()
 
     play(story)

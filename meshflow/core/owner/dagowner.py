@@ -519,9 +519,15 @@ class DagOwner:
             self.log.add(then=[Send(sender, Cancel(stale))])
         effects: list[Effect] = []
         epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
-        for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer):
-            is_inherited = self.active.get(task)[0].epoch < self.log.epoch
-            effects += self._lose(task, "its node does not know of it", is_excused=is_inherited)
+        missing = [
+            self.active.get(task)[0] for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer)
+        ]
+        if lost := tuple([attempt for attempt in missing if attempt.task in self.fold.started_on]):
+            effects.append(Send(sender, Cancel(lost, are_lost=True)))  # The question may have overtaken their jobs.
+        for attempt in missing:
+            effects += self._lose(
+                attempt.task, "its node does not know of it", is_excused=attempt.epoch < self.log.epoch
+            )
         return effects + self._stop_messages(sender)
 
     def on_stuck(self, sender: NodeId, stuck: Sequence[tuple[Attempt, str]]) -> list[Effect]:

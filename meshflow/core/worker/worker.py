@@ -208,7 +208,7 @@ class Worker:
         if not granted:
             self._return_job(held)
 
-    def cancel(self, attempts: Sequence[Attempt]) -> list[Effect]:
+    def cancel(self, attempts: Sequence[Attempt], *, are_lost: bool = False) -> list[Effect]:
         """End these attempts for their owner. Those that have not started are returned, and running ones are killed."""
         effects: list[Effect] = []
         for attempt in attempts:
@@ -218,6 +218,8 @@ class Worker:
                 effects.append(Kill(attempt, "cancelled", self.settings.kill_grace_s))
             elif held is not None:
                 self._return_job(held)
+            elif are_lost:
+                self._ended.note(attempt, None)
         return effects
 
     def interrupt(self, grace_s: float) -> list[Effect]:
