@@ -16,7 +16,7 @@ from meshflow.testing.chaos.checker import MAX_HALF_BROKEN_PAUSE_S
 from meshflow.testing.chaos.experiment import SUBMITTER
 from meshflow.testing.chaos.faults import apply
 from meshflow.testing.chaos.history import Applied, Proved, Reported
-from meshflow.testing.chaos.hosts import ChaosFailed, Host
+from meshflow.testing.chaos.hosts import ChaosFailed
 from meshflow.testing.chaos.plans import DATA_FILE
 from meshflow.testing.chaos.schedule import Fault, Round
 from meshflow.testing.chaos.three_hosts import WRITER, ThreeHosts
@@ -37,6 +37,8 @@ class HalfBrokenExperiment(ThreeHosts):
 
     _HAS_REAL_DISKS = True
 
+    _last_fault: Fault | None = None
+
     def _open_store(self, cleanup: ExitStack) -> Store:
         for host in self._hosts.nodes:
             (host.host.home / DATA_FILE).parent.mkdir()
@@ -46,6 +48,9 @@ class HalfBrokenExperiment(ThreeHosts):
     def _play(self, round_: Round) -> str:
         victim = self._victim(round_)
         others = [host for host in self._hosts.nodes if host is not victim]
+        # A warning may outlast the fault of an earlier round.
+        stale = self._complaints() if self._last_fault not in (None, round_.fault) else []
+        self._last_fault = round_.fault
         if round_.fault is Fault.DEAF_NEWCOMER:
             victim.stop()
         self._submit(round_, (_LONG, _LONG, WRITER, *round_.before[:2]))
@@ -61,7 +66,8 @@ class HalfBrokenExperiment(ThreeHosts):
             for kind in (_READER, *round_.before[2:], _READER):
                 self._submit(round_, [kind])
                 time.sleep(_STEP_S)
-            self._history.append(self._ask_status(round_, [victim, *peers]))
+            naming = [text for text in self._complaints() if text not in stale and any(map(text.count, fault.nodes))]
+            self._history.append(Reported(time.monotonic(), round_.number, bool(naming), "; ".join(naming)))
             self._has_ended_within(_PATIENCE_S)
             self._history.append(Proved(time.monotonic(), round_.number, *fault.prove()))
         finally:
@@ -72,15 +78,13 @@ class HalfBrokenExperiment(ThreeHosts):
         what = f"{round_.fault.value} of {' and '.join(fault.nodes)} ({round_.victim.value}) for {held_s:.1f} s"
         return f"{what}; the mesh was whole {self._recover(round_):.1f} s later"
 
-    def _ask_status(self, round_: Round, victims: list[Host]) -> Reported:
+    def _complaints(self) -> list[str]:
         joins = f"MESHFLOW_MESH__JOIN={','.join(each.address for each in self._hosts.nodes)}"
         command = ("env", joins, sys.executable, "-P", "-m", "meshflow", "status", "-o", "json")
         try:
-            status = json.loads(self._hosts.all[SUBMITTER].host.run(*command))
-        except ChaosFailed as problem:
-            return Reported(time.monotonic(), round_.number, is_named=False, text=str(problem))
-        naming = [text for text in complaints(status) if any(each.name in text for each in victims)]
-        return Reported(time.monotonic(), round_.number, bool(naming), "; ".join(naming))
+            return [*complaints(json.loads(self._hosts.all[SUBMITTER].host.run(*command)))]
+        except ChaosFailed:
+            return []
 
 
 def complaints(status: Mapping[str, Any]) -> Iterator[str]:

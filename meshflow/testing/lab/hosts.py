@@ -206,12 +206,14 @@ class Host:
 
     def drop(self, *directions: Direction, percent: int = 100, only_new: bool = False, peer: str = "") -> None:
         """Make the host deaf (`input`) or mute (`output`), for a share of its packets; with no direction, neither. This
-        needs `nft`. `only_new`: only for packets that begin a connection. `peer`: only toward this address."""
+        needs `nft`. `peer`: only toward this address. `only_new`: only for packets that begin a connection; those who
+        are `inside` the lab still reach its servers."""
+        spared = f"ip saddr {SWITCH} tcp dport > 1023 accept" if only_new else ""
         chance = f"numgen random mod 100 < {percent}" if percent < 100 else ""
         kind = "tcp flags & (syn|ack) == syn" if only_new else ""
         peers = {"input": f"ip saddr {peer}", "output": f"ip daddr {peer}"} if peer else {}
         chains = "".join(
-            f"chain {each} {{\ntype filter hook {each} priority 0; policy accept;\n"
+            f"chain {each} {{\ntype filter hook {each} priority 0; policy accept;\n{spared}\n"
             f'{each[0]}ifname "{INTERFACE}" {peers.get(each, "")} {kind} {chance} counter drop\n}}\n'
             for each in directions
         )
