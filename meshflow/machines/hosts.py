@@ -31,6 +31,7 @@ from meshflow.machines.local_node import (
     local_words,
     loopback_refusal,
     member_at,
+    place_words,
 )
 from meshflow.machines.ssh import find_environment
 from meshflow.machines.visits import Visit, keys_in, on_all, on_each, other_hosts, spread_roster
@@ -130,12 +131,12 @@ def start_hosts(
 
         results = on_each([host for host, each in found.items() if isinstance(each, _Host | Member)], join)
         visits = {host: each.visit for host, each in hosts.items() if each.visit.belongs}
-        on_each(visits, lambda host: visits[host].tell_hosts())
+        gone = [*(before.keys() - roster.read(mesh).keys())]
+        on_each(visits, lambda host: visits[host].tell_hosts(gone))
     if roster.read(mesh) != before:
         told = {each.name for each in visits.values()}
-        spread_roster(
-            mesh, [host for host, name in other_hosts(mesh).items() if name not in told and host not in failed]
-        )
+        rest = [host for host, name in other_hosts(mesh).items() if name not in told and host not in failed]
+        spread_roster(mesh, rest, gone)
     if problem := _store_problem(config, local.member):
         notify(f"warning: {problem}")
     return local, {host: (failed | results)[host] for host in found if host in failed | results}
@@ -234,6 +235,14 @@ def _new_words(mesh: str, name: str, places: Sequence[str], folder: str) -> list
     return ["--mesh", mesh, "--name", name, *places, "--key-file", f"{folder}/mesh.key"]
 
 
+def _words_of_first_node(visit: Visit) -> list[str]:
+    """The release before has noted only the chosen options, so not a key or a store of its settings."""
+    node = visit.kept["node"]
+    if not (visit.kept["keys"] and node["address"] and (visit.kept["has_store"] or "--store" in node["options"])):
+        raise UsageError("an older version has started its node; type there: meshflow up")
+    return ["--mesh", visit.mesh, "--name", node["host"], *place_words("", parse_address(node["address"]).host)]
+
+
 def install_on(session: SshSession, folder: str, base: str, notify: Notify) -> str:
     """Make an environment like this one in a folder of a host, from the Python `base`. Returns its Python."""
     pins = builds()
@@ -259,7 +268,7 @@ class _Host:
         """The address at which ssh has reached it; empty: unknown."""
         self._nodes = self._running_nodes()
         if visit.name.startswith("@") and "words" not in self._kept and not self._nodes:
-            raise UsageError("an older version has started its node; type there: meshflow up")
+            self._kept["words"] = _words_of_first_node(visit)
         self._python = "" if self._nodes or request.installs else self._check(request.python)
         visit.learn_hosts()
         if self._kept.get("address") and visit.name in other_hosts(self._mesh).values():

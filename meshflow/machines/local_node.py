@@ -68,7 +68,7 @@ def local_words(config: Config, typed: Sequence[str] = (), toward: str = "") -> 
         return changed(node.get("words") or _words_of_added_node(mesh.name, folder), typed)
     name = [] if config.settings.node.name else ["--name", socket.gethostname()]
     toward = toward or "".join(parse_address(each).host for each in _peers(mesh.name)[:1] if not is_loopback(each))
-    words = node.get("words") or ["--mesh", mesh.name, *name, *_place(mesh.bind, toward)]
+    words = node.get("words") or ["--mesh", mesh.name, *name, *place_words(mesh.bind, toward)]
     settings = {"--config": config.path and config.path.absolute(), "--key-file": mesh.key_file, "--bind": mesh.bind}
     words = changed(words, [word for option, value in settings.items() if value for word in (option, str(value))])
     return changed(words, changed(node.get("options", ()), typed))
@@ -89,7 +89,8 @@ def _peers(mesh: str) -> list[str]:
     return [at for name, entry in roster.read(mesh).items() if name != local_name(mesh) for at in entry["addresses"]]
 
 
-def _place(bind: str, toward: str) -> list[str]:
+def place_words(bind: str, toward: str) -> list[str]:
+    """Where the node of the first host listens, with the setting `bind`; for `toward`, see `ensure_local_node`."""
     if bind or not toward or is_loopback(toward):
         return ["--bind", bind or toward or _ANY]
     return ["--bind", "::" if parse_address(toward, 0).is_ipv6 else _ANY, "--toward", toward]

@@ -61,12 +61,13 @@ def forget(mesh: str, names: list[str]) -> None:
 
 def survey(mesh: str, folder: str) -> dict[str, Any]:
     """What this host keeps for the node of a folder: the `node` as it is `noted`, the roster of `hosts`, the text of
-    its `keys`, and the time `keys_at` at which these were made."""
+    its `keys`, the time `keys_at` at which these were made, and whether it `has_store`."""
     node, keys, keys_at = noted(folder), "", 0.0
     with suppress(OSError):
         path = key_file_of(Path(folder), node)
         keys, keys_at = path.read_text("utf-8", "replace"), path.stat().st_mtime
-    return {"node": node, "hosts": read(mesh), "keys": keys, "keys_at": keys_at}
+    has_store = any((state_folder(mesh) / name).exists() for name in ("store.sqlite", "store.json"))
+    return {"node": node, "hosts": read(mesh), "keys": keys, "keys_at": keys_at, "has_store": has_store}
 
 
 def give_keys(folder: str, node: dict[str, Any], keys: str, keys_at: float) -> None:

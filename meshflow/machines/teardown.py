@@ -42,6 +42,11 @@ def is_added_host(mesh: str) -> bool:
     return not own.startswith("@") or (bool(firsts) and own not in firsts)
 
 
+def local_pools(mesh: str) -> list[str]:
+    """The names of the pools that have their folders here."""
+    return sorted(path.name for path in state_path(mesh, os.environ).glob("pools/*"))
+
+
 class Teardown:
     """Stops nodes of the mesh of these settings. With `at_once`, their running tasks do not finish. With `forgets`,
     hosts that cannot be reached leave the roster too.
@@ -74,7 +79,7 @@ class Teardown:
         """Let this host leave the mesh, which goes on."""
         self._check_store_stays(self._folder, operator.call)
         was_running = self._stop_local()
-        if os.path.isdir(self._folder) and (others := other_hosts(self._mesh)):
+        if others := other_hosts(self._mesh):
             spread_roster(self._mesh, others, [self._name])
             self._notify(
                 f"the mesh goes on with {', '.join(others)}; to stop all of it, type on one: meshflow down --all"
@@ -107,8 +112,7 @@ class Teardown:
             if (name := other_hosts(self._mesh).get(host)) and self._forgets:
                 roster.forget(self._mesh, [name])
                 return FORGOTTEN
-            pools = sorted(path.name for path in state_path(self._mesh, os.environ).glob("pools/*"))
-            known = (("pools", pools), ("hosts", other_hosts(self._mesh)))
+            known = (("pools", local_pools(self._mesh)), ("hosts", other_hosts(self._mesh)))
             problem.hint = (
                 "its node, key and log may remain; repeat this when it is back. If it is gone for good, add --forget"
                 if name

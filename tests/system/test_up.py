@@ -363,6 +363,16 @@ def test_a_mesh_on_loopback_is_refused_with_the_address_to_use(hosts: Hosts) -> 
     (lab1.folder / "tmp/meshflow-0/default/mesh.key").unlink()
 
 
+def test_a_command_from_cron_finds_the_node_of_a_login(hosts: Hosts) -> None:
+    lab1 = hosts["lab1"]
+    lab1.run("mkdir -p /run/user/0")
+    login = ("env", "XDG_RUNTIME_DIR=/run/user/0", "meshflow", "node", "--until-eof", "--name", "of-login")
+    with lab1.start(*login, stdin=subprocess.PIPE) as node:
+        assert node.stdout.readline().startswith("ready")
+        assert "of-login" in lab1.run("meshflow nodes").stdout
+        node.communicate()
+
+
 def test_passwords_are_asked_for_one_after_the_other(hosts: Hosts, tmp_path: Path) -> None:
     own, terminal = pty.openpty()
     command = ["setsid", "--wait", "--ctty", "meshflow", "up", "guest@lab2", "guest@lab3"]

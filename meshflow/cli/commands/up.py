@@ -177,24 +177,22 @@ def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mes
     begun; a host that was added to it only leaves. Running tasks finish first. After Ctrl-C the nodes go on draining;
     repeat the command to remove the rest.
     """
-    from meshflow.machines.teardown import NOT_STARTED, Teardown, is_added_host
+    from meshflow.machines.teardown import NOT_STARTED, Teardown, is_added_host, local_pools
 
     if names and is_all:
         raise click.UsageError("--all takes no names")
     config = _load_config(mesh)
     teardown = Teardown(config, hint, at_once=at_once, forgets=forgets)
-    if not names and not is_all and is_added_host(config.settings.mesh.name):
-        results = teardown.leave()
+    is_leaving = not names and not is_all and is_added_host(config.settings.mesh.name)
+    pools = local_pools(config.settings.mesh.name) if is_leaving else names
+    results = stop_pools(config, pools, at_once=at_once) if pools or not is_leaving else {}
+    if not names and not at_once and any(isinstance(each, MeshflowError) for each in results.values()):
+        hint("the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now")
+        _report(results.items())
+    if names:
+        results |= teardown.stop_hosts([name for name in names if name not in results])
     else:
-        results = stop_pools(config, names, at_once=at_once)
-        if not names and not at_once and any(isinstance(each, MeshflowError) for each in results.values()):
-            hint(
-                "the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now"
-            )
-            _report(results.items())
-        results |= (
-            teardown.stop_hosts([name for name in names if name not in results]) if names else teardown.stop_all()
-        )
+        results |= teardown.leave() if is_leaving else teardown.stop_all()
     if not results or NOT_STARTED in results.values():
         hint("down stops only what up has started; other nodes leave by: meshflow stop NODE")
     _report(results.items())
