@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -119,6 +119,7 @@ def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]
         tracking = "cgroup" if os.access(_FREEZER / "tasks", os.W_OK) else "linuxproc"
         # Clusters that run side by side share the groups of the machine, which are named by the numbers of jobs.
         first_job = 100 * random.SystemRandom().randrange(1, 600_000)
+        opened.callback(_remove_groups, first_job)
         (folder / "slurm.conf").write_text(_CONFIGURATION.format(**own, tracking=tracking, first_job=first_job))
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         (folder / "munge.key").write_bytes(secrets.token_bytes(64))
@@ -143,6 +144,14 @@ def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]
             yield slurm
         finally:
             print(slurm.logs())  # pytest shows it if the test failed
+
+
+def _remove_groups(first_job: int) -> None:
+    """Jobs that end with their cluster leave their empty groups."""
+    with suppress(OSError):  # Another cluster has just removed a folder, or a process is still ending.
+        for job in _FREEZER.glob(f"slurm_*/uid_*/job_{first_job // 100}??"):
+            for group in (*job.glob("step_*"), job):
+                group.rmdir()
 
 
 def _start(opened: ExitStack, slurm: Slurm, host: Host, command: str) -> "subprocess.Popen[bytes]":
