@@ -220,9 +220,10 @@ class Node:
     @property
     def status(self) -> NodeStatus:
         """The state of this node at the last flush."""
-        return self._status(0, self._started_at)
+        return self.status_at(self._started_at)
 
-    def _status(self, number: int, now: float) -> NodeStatus:
+    def status_at(self, now: float, number: int = 0) -> NodeStatus:
+        """The answer to the AskStatus with this number."""
         running = tuple((attempt, name, now - since) for attempt, name, since in self._worker.running)
         return NodeStatus(
             number,
@@ -370,9 +371,9 @@ class Node:
             case Watched():
                 return [*self._clients.forward(message, now)]
             case AskStatus(number=number, with_demand=True):
-                return [Send(sender, replace(self._status(number, now), demand=self._runs.demand))]
+                return [Send(sender, replace(self.status_at(now, number), demand=self._runs.demand))]
             case AskStatus(number=number):
-                return [Send(sender, self._status(number, now))]
+                return [Send(sender, self.status_at(now, number))]
             case Drain(number=number):
                 return [Send(sender, Draining(number)), *self.drain(now)]
             case _:

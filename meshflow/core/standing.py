@@ -22,6 +22,8 @@ MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | Memb
 
 _PATIENCE = 12
 
+_STARVED_SHARE = 0.5
+
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
 
@@ -91,7 +93,7 @@ class Standing:
         return self._store_due_at
 
     def hindrances(self, now: float) -> tuple[Hindrance, ...]:
-        """What this node has found wrong with others."""
+        """What this node has found wrong with others, and with its own speed."""
         members, reach = self._membership.members, self._membership.reach(now)
         found = [Hindrance("deaf", member.name, member.address) for member in self._membership.deaf(now)]
         found += [
@@ -99,4 +101,6 @@ class Standing:
         ]
         detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
         found += [Hindrance("cut_link", members[peer].name, members[helper].name) for peer, helper in detours]
+        if (share := self._membership.stopped_share(now)) >= _STARVED_SHARE:
+            found.append(Hindrance("starved", self._membership.me.name, f"{share:.0%}"))
         return (*found, *self._runs.blames.current(now))

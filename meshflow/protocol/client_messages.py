@@ -81,12 +81,12 @@ class OpenCalls(Struct, tag=78):
 
 
 class Hindrance(NamedTuple):
-    """Something that a node has found wrong with another one."""
+    """Something that a node has found wrong with another one, or with itself."""
 
     code: str
-    """`deaf`, `cut_off`, `cut_link` or `failing` (`views/hindrances.py`)."""
+    """`deaf`, `cut_off`, `cut_link`, `starved` or `failing` (`views/hindrances.py`)."""
     node: str
-    """The name of the other node."""
+    """The name of that node."""
     detail: str
 
 

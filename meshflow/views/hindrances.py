@@ -3,9 +3,35 @@
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.findings import listed
+from meshflow.passwords import hide_passwords
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import AILMENTS, NO_STORE, Member, Status
+from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, Member, Status
 from meshflow.protocol.structs import Struct
+
+_KINDS = {
+    "failing": ("failing_node", "{node} {detail}", "mend that host, or: meshflow stop {name}"),
+    "starved": (
+        "starved_node",
+        "{node} could not run for {detail} of the last seconds",
+        "look at the load and the free memory of that host",
+    ),
+    "deaf": (
+        "deaf_node",
+        "{node} sends messages, but those of {others} do not reach it at {detail} in time, so it gets no work",
+        "open that port in its firewall, give it another address (--advertise), or look at the speed of its link",
+    ),
+    "cut_off": (
+        "node_cut_off",
+        "{node} works and reaches the store, but is cut off from {others}",
+        "let the hosts connect to {detail}, and it to them",
+    ),
+    "cut_link": (
+        "link_cut",
+        "the link between {node} and {others} is cut or very slow; their messages go through {detail}",
+        "look at the routes and firewalls between these hosts",
+    ),
+}
+"""The code, text and remedy for each kind of `Hindrance`. All but the first may cause the later ones."""
 
 
 class Hindered(Struct):
@@ -19,35 +45,23 @@ class Hindered(Struct):
 
 def hindered(statuses: Sequence[NodeStatus]) -> list[Hindered]:
     """All that these statuses show."""
-    members = {each.name: each for status in statuses for each in status.members}
+    members = {each.name: each for status in statuses for each in sorted(status.members, key=lambda each: -each.status)}
     members |= {status.member.name: status.member for status in statuses}
-    witnesses: dict[tuple[str, str], dict[str, str]] = {}
+    witnesses: dict[str, dict[str, dict[str, str]]] = {kind: {} for kind in _KINDS}
     for status in statuses:
-        for code, node, detail in status.hindrances:
-            witnesses.setdefault((code, node), {})[status.member.name] = detail
+        for kind, name, detail in status.hindrances:
+            witnesses.get(kind, {}).setdefault(name, {})[status.member.name] = detail.removeprefix("tcp://")
     found = [*_ailing([*members.values()])]
-    for (code, node), details in witnesses.items():
-        place = f"node {node}" + (f" on {members[node].host}" if node in members and members[node].host else "")
-        others, (first, detail) = listed(sorted(details)), next(iter(details.items()))
-        address = detail.removeprefix("tcp://")
-        if code == "deaf":
-            text = f"{place} sends messages, but those of {others} do not reach it at {address}, so it gets no work"
-            fix = (
-                f"open TCP port {address.rpartition(':')[2]} in its firewall, or give it another address (--advertise)"
-            )
-            found.append(Hindered(node, "deaf_node", text, fix))
-        elif code == "cut_off" and ("deaf", node) not in witnesses:
-            text = f"{place} works and reaches the store, but is cut off from {others}"
-            found.append(Hindered(node, "node_cut_off", text, f"let the hosts connect to {address}, and it to them"))
-        elif code == "cut_link" and not (
-            first < node and [*details] == [first] and node in witnesses.get((code, first), ())
-        ):
-            text = f"the link between {place} and {others} is cut; their messages go through {detail}"
-            found.append(Hindered(node, "link_cut", text, "look at the routes and firewalls between these hosts"))
-        elif code == "failing":
-            found.append(
-                Hindered(node, "failing_node", f"{place} {detail}", f"mend that host, or: meshflow stop {node}")
-            )
+    explained = {name for name, each in members.items() if each.ailment == NO_LINK}
+    for kind, (code, text, fix) in _KINDS.items():
+        for name, details in sorted(witnesses[kind].items(), key=lambda each: (-len(each[1]), each[0])):
+            if kind != "failing" and (name in explained or details.keys() <= explained):
+                continue
+            explained |= set() if kind == "failing" else {name}
+            node = f"node {name}" + (f" on {members[name].host}" if name in members and members[name].host else "")
+            detail = hide_passwords(next(iter(details.values())))
+            words = {"node": node, "name": name, "others": listed(sorted(details)), "detail": detail}
+            found.append(Hindered(name, code, text.format(**words), fix.format(**words)))
     return found
 
 
@@ -57,5 +71,4 @@ def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
             text = f"node {each.name} on {each.host} {each.ailment}, so others get its work"
-            fix = f"look at {AILMENTS.get(each.ailment, 'its log')}"
-            yield Hindered(each.name, "ailing_node", text, fix)
+            yield Hindered(each.name, "ailing_node", text, f"look at {AILMENTS.get(each.ailment, 'its log')}")

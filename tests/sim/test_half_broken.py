@@ -42,7 +42,7 @@ def takeovers(cluster):
 
 
 def problems(cluster, nodes):
-    return [(each.code, each.text) for each in hindered([cluster.nodes[node].core.status for node in nodes])]
+    return [(each.code, each.text) for each in hindered([cluster.status(node) for node in nodes])]
 
 
 def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_named():
@@ -51,9 +51,14 @@ def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_
     run = submit(cluster, 3000, Program(0.05))
     assert end_of(cluster, run) is State.COMPLETED
     assert starts(cluster)[bad] < 300
-    text = f"node n3 on host3 fails the tasks 'load' that others complete, and gets no more: {NO_FOLDER}"
+    text = "node n3 on host3 has failed tasks 'load' that others complete, and gets no more in their run"
+    text = f"{text}: {NO_FOLDER}"
     assert problems(cluster, [*healthy, bad]) == [("failing_node", text)]
     assert Noted(f"hosts: {text}") in [each for batch in log_of(cluster, f"{run}/main:1") for each in batch.entries]
+    cluster.nodes[bad].life.error = ""
+    for _ in range(8):  # Each node owns one of them, most likely.
+        assert end_of(cluster, submit(cluster, 12, Program(0.05))) is State.COMPLETED
+    assert problems(cluster, [*healthy, bad]) == []
 
 
 @pytest.mark.parametrize(
@@ -134,7 +139,7 @@ def test_a_cut_link_is_named_once_and_forgotten_when_it_works_again():
     cluster.network.cut(nodes[:1], nodes[1:2])
     cluster.network.cut(nodes[1:2], nodes[:1])
     cluster.run(8.0)
-    text = "the link between node n1 on host1 and n2 is cut; their messages go through n3"
+    text = "the link between node n1 on host1 and n2 is cut or very slow; their messages go through n3"
     assert problems(cluster, nodes) == [("link_cut", text)]
     cluster.network.heal()
     cluster.run(3.0)
@@ -147,3 +152,30 @@ def test_a_deaf_node_is_named_with_its_port():
     cluster.run(15.0)
     ((code, text),) = problems(cluster, nodes)
     assert (code, text.startswith("node n3 on host3 sends messages, but"), deaf in text) == ("deaf_node", True, True)
+
+
+def test_a_node_that_is_stopped_again_and_again_is_named_but_not_one_that_has_slept():
+    cluster, nodes = mesh()
+
+    def stop(node, seconds):
+        cluster.nodes[node].pause()
+        cluster.run(seconds)
+        cluster.nodes[node].resume()
+        cluster.run(0.02)
+
+    stop(nodes[0], 30.0)
+    cluster.run(0.5)
+    assert problems(cluster, nodes) == []
+    for _ in range(20):
+        stop(nodes[2], 1.0)
+    ((code, text),) = problems(cluster, nodes)
+    assert (code, text.startswith("node n3 on host3 could not run for")) == ("starved_node", True)
+
+
+def test_a_node_does_not_stand_back_for_others_that_cannot_take_its_runs():
+    cluster, (login,) = mesh(1)
+    workers = [cluster.add_node(("task",)) for _ in range(2)]
+    cluster.run(1.0)
+    cluster.network.cut(workers, [login])
+    cluster.run(15.0)
+    assert end_of(cluster, cluster.submit(*flat(2, 0.1)), 15.0) is State.COMPLETED

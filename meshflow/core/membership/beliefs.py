@@ -23,6 +23,7 @@ Source: SWIM, section 4.2; Lifeguard (arXiv 1707.00788); invariant 5 is ours.
 
 import math
 import random
+from collections import deque
 from collections.abc import Iterable, Sequence
 
 from meshflow.core.membership.gossip import GossipQueue, transmit_limit
@@ -55,6 +56,8 @@ that double up to this value."""
 
 _MAX_REFUSED = 100
 
+_MIN_STOPS, _MAX_STOPS, _RECENT_S = 6, 150, 15.0
+
 _DEAF_ROUNDS = 20
 """The number of probe intervals in which a suspect that sends messages must also refute."""
 
@@ -78,8 +81,8 @@ class Beliefs:
         self.cut_off: dict[NodeId, float] = {}
         """Living members to which the connection of this node broke, and that have not answered a probe since; with the
         time of the break."""
-        self.deaf_at: dict[NodeId, float] = {}
-        """When members were last found to be deaf."""
+        self.deaf: dict[NodeId, tuple[float, float]] = {}
+        """The members that talk as if they had not heard this node, with the first and the last time of that."""
         self._contact_at: dict[NodeId, float] = {}
         self._back_at: dict[NodeId, float] = {}
         """The times at which members returned that this node had considered dead."""
@@ -254,7 +257,7 @@ class Beliefs:
             if talks and ignored_s < _DEAF_ROUNDS * self._settings.probe_interval_s:
                 effects += self._notify_accused(suspect)
                 continue
-            self.deaf_at |= {suspect: now} if talks else {}
+            self.deaf |= {suspect: (now - ignored_s, now)} if talks else {}
             effects += self._become_gone(suspect, case.incarnation, Status.DEAD, now)
         return effects
 
@@ -381,7 +384,7 @@ class Beliefs:
         self.view.forget(member)
         self.queue.drop(member)
         self._contact_at.pop(member, None)
-        self.deaf_at.pop(member, None)
+        self.deaf.pop(member, None)
 
 
 class LocalHealth:
@@ -396,6 +399,16 @@ class LocalHealth:
     def __init__(self, max_score: int) -> None:
         self._max_score = max_score
         self.score = 0
+        self._stops: deque[tuple[float, float]] = deque(maxlen=_MAX_STOPS)
+
+    def note_stop(self, seconds: float, now: float) -> None:
+        """The node could not run for this time."""
+        self._stops.append((now, seconds))
+
+    def stopped_share(self, now: float) -> float:
+        """The part of the recent time in which it could not run. A few stops do not count, however long."""
+        stops = [seconds for at, seconds in self._stops if at > now - _RECENT_S]
+        return min(1.0, sum(stops) / _RECENT_S) if len(stops) >= _MIN_STOPS else 0.0
 
     @property
     def multiplier(self) -> int:

@@ -162,9 +162,13 @@ class Membership:
 
     def deaf(self, now: float) -> list[Member]:
         """The members whose messages have lately come, although they got none."""
-        since = self._own_time(now) - _DEAF_S
-        found = [self.members[peer] for peer, at in self._beliefs.deaf_at.items() if at > since]
-        return [member for member in found if member.status is not Status.LEFT]
+        since, least_s = self._own_time(now) - _DEAF_S, _REACH_ROUNDS * self._settings.probe_interval_s
+        found = [peer for peer, (first, last) in self._beliefs.deaf.items() if last > max(since, first + least_s)]
+        return [self.members[peer] for peer in found if self.members[peer].status is not Status.LEFT]
+
+    def stopped_share(self, now: float) -> float:
+        """The part of the recent time in which this node could not run."""
+        return self._beliefs.health.stopped_share(now)
 
     # --- commands ---
 
@@ -212,6 +216,7 @@ class Membership:
         not count."""
         if self._settings.has_lifeguard and seconds >= self._settings.late_s:
             self._lost_s += seconds
+            self._beliefs.health.note_stop(seconds, now)
             self._probes.rewind(self._own_time(now), seconds)
             self._beliefs.rewind(self._own_time(now))
             self._beliefs.health.worsen()
@@ -270,8 +275,8 @@ class Membership:
         elif _accepts(message, self.me.id):
             self._heard_at = now
         elif sender in self.members and self.members[sender].status is Status.DEAD:
-            self._beliefs.deaf_at[sender] = now  # If it is back instead, it will pass the check.
-            self.links.expect(sender)
+            self._beliefs.deaf[sender] = self._beliefs.deaf.get(sender, (now,))[0], now
+            self.links.expect(sender)  # If it is back instead, it will pass the check.
         return effects
 
     # --- time ---
@@ -365,7 +370,7 @@ class Membership:
         elif answerer != probe.target:
             self.links.expect(probe.target)
         if answerer == probe.target and self.members.get(answerer, self.me).status is Status.ALIVE:
-            self._beliefs.deaf_at.pop(answerer, None)
+            self._beliefs.deaf.pop(answerer, None)
 
     def _has_recent_contact(self, target: NodeId, now: float) -> bool:
         # This is as good as an answer. In a small mesh, the member has often just probed this node, or answered.

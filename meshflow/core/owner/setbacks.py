@@ -28,7 +28,7 @@ _MAX_QUEUES = 64
 
 _MAX_NOTES, _MAX_CAUSE_LENGTH = 10, 300
 
-_BLAME_S = 600.0
+_BLAME_S = 300.0
 
 _REFUSALS = (
     *("No such file or directory", "Permission denied", "No space left on device", "Disk quota exceeded"),
@@ -46,16 +46,21 @@ class Blames:
     """The nodes that have lately failed what others have completed, in any run of one owner."""
 
     def __init__(self) -> None:
-        self._found: dict[str, tuple[str, float]] = {}
+        self._found: dict[str, tuple[str, float, str]] = {}
 
-    def add(self, node: str, text: str, now: float) -> None:
-        """Blame the node of this name."""
+    def add(self, node: str, kind: str, text: str, now: float) -> None:
+        """Blame the node of this name for a kind of task."""
         self._found = {name: each for name, each in self._found.items() if each[1] > now}
-        self._found[node] = text, now + _BLAME_S
+        self._found[node] = text, now + _BLAME_S, kind
+
+    def withdraw(self, node: str, kind: str) -> None:
+        """The node has completed a task of this kind."""
+        if node in self._found and self._found[node][2] == kind:
+            del self._found[node]
 
     def current(self, now: float) -> list[Hindrance]:
         """The last one of each node."""
-        return [Hindrance("failing", node, text) for node, (text, until) in self._found.items() if until > now]
+        return [Hindrance("failing", node, text) for node, (text, until, _) in self._found.items() if until > now]
 
 
 class Setbacks:
@@ -118,7 +123,9 @@ class Setbacks:
     def completed(self, tasks: Sequence[int], node: NodeId, now: float) -> None:
         """A node has completed these tasks, which are alike."""
         kind = self._kind(tasks[0])
-        self._proven[kind, node] = None
+        if (kind, node) not in self._proven or self._failed:
+            self._proven[kind, node] = None
+            self._blames.withdraw(self._dispatcher.name(node), kind)
         if not self._failed and not self._tried:
             return
         failures = self._failed.get(kind, {})
@@ -128,17 +135,19 @@ class Setbacks:
         for other, causes in failures.items():
             cause = next((causes[task] for task in retried if task in causes), "")
             if len(causes) >= _IN_A_ROW and (cause or self._fold.states[next(iter(causes))].is_final):
-                self._bar(kind, other, cause or next(iter(causes.values())), now)
+                self._bar(kind, kind, other, cause or next(iter(causes.values())), now)
             elif _refusal(cause) and self._dispatcher.host(other) != self._dispatcher.host(node):
-                self._tell(_ALL, other, f"has failed a task {kind!r} that another host has completed: {cause}", now)
+                self._tell(kind, other, f"has failed a task {kind!r} that another host has completed", cause, now)
                 if sum(other in each for each in self._failed.values()) >= _IN_A_ROW:
-                    self._bar(_ALL, other, cause, now)
+                    self._bar(_ALL, kind, other, cause, now)
 
-    def _bar(self, kind: str, node: NodeId, cause: str, now: float) -> None:
-        if node not in self._barred.setdefault(kind, {}):
-            self._barred[kind][node], self.has_changed = None, True
-            tasks = f"the tasks {kind!r}" if kind else "the tasks"
-            self._tell(f"barred {kind}", node, f"fails {tasks} that others complete, and gets no more: {cause}", now)
+    def _bar(self, scope: str, kind: str, node: NodeId, cause: str, now: float) -> None:
+        if node not in self._barred.setdefault(scope, {}):
+            self._barred[scope][node], self.has_changed = None, True
+            tasks = f"tasks {scope!r}" if scope else "tasks"
+            self._tell(
+                kind, node, f"has failed {tasks} that others complete, and gets no more in their run", cause, now
+            )
 
     def _clear(self, kind: str, node: NodeId) -> None:
         for each in [each for each in (kind, _ALL) if node in self._barred.get(each, ())]:
@@ -148,12 +157,12 @@ class Setbacks:
     def _barred_from(self, kind: str) -> list[NodeId]:
         return [*self._barred.get(kind, ()), *self._barred.get(_ALL, ())]
 
-    def _tell(self, topic: str, node: NodeId, text: str, now: float) -> None:
+    def _tell(self, kind: str, node: NodeId, text: str, cause: str, now: float) -> None:
         name, host = self._dispatcher.name(node), self._dispatcher.host(node)
-        self._blames.add(name, text, now)
-        if (topic, node) not in self._told and len(self._told) < _MAX_NOTES:
-            self._told[topic, node] = None
-            self.notes.append(f"node {name}{host and f' on {host}'} {text}")
+        self._blames.add(name, kind, f"{text}: {cause}", now)
+        if (text, node) not in self._told and len(self._told) < _MAX_NOTES:
+            self._told[text, node] = None
+            self.notes.append(f"node {name}{host and f' on {host}'} {text}: {cause}")
 
     def _kind(self, task: int) -> str:
         return self._fold.mapped_name(task) or kind_of_name(self._fold.tasks.names[task])

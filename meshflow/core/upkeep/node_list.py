@@ -89,7 +89,10 @@ class NodeRegistry:
             return []
         me, self._pulses.reach = self._membership.me, self._membership.reach(now)
         within_s = _NAMED_WITHIN_S if self._entry is None else _SEEN_WITHIN_S
-        self._entry = RegisterNode(me.id, me.address, wall_at, me.name, self._pulses.reach)
+        # Nobody must stand back for a node that cannot take over its runs.
+        is_worker = me.is_guest or not ("workflow" in me.queues or "dag" in me.queues)
+        reach = min(self._pulses.reach, Reach.ALONE) if is_worker and not self._is_owner else self._pulses.reach
+        self._entry = RegisterNode(me.id, me.address, wall_at, me.name, reach)
         self._due_at, self._pulse_at = now + self._register_s, now + PULSE_S
         if not (self._is_watching or self._pulses.is_wanted or (now >= self._read_at and self._is_reader())):
             return [self._asks.ask(NodeRegistration(), self._entry)]
@@ -108,14 +111,16 @@ class NodeRegistry:
         pulses.observe(recent, self._entry)
         self._watch_count -= 1
         is_doubtful = self._watch_count > 0 or pulses.is_outranked or bool(self.strays(is_certain=False))
-        self._is_watching = was_wanted or is_doubtful
+        is_joining = pulses.reach is Reach.NONE and pulses.read_count < _WATCH_COUNT
+        self._is_watching = was_wanted or is_doubtful or is_joining
         if not self._is_watching:
             pulses.pause()
         return [node.address for node in recent]
 
     def strays(self, *, is_certain: bool = True) -> list[RegisterNode]:
-        """The nodes that work, although they are no living members. `is_certain` False: or that may."""
-        alive = {member.id: None for member in self._membership.nodes() if member.status is Status.ALIVE}
+        """The nodes that work, although they are no living members. `is_certain` False: also the suspects, and those
+        that only may work."""
+        alive = {each.id: None for each in self._membership.nodes() if is_certain or each.status is Status.ALIVE}
         return [entry for entry in self._pulses.working(is_certain=is_certain) if entry.node not in alive]
 
     def leave(self, me: NodeId) -> Effect:

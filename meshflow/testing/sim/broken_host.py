@@ -116,7 +116,7 @@ class BrokenHost:
 
     def _names_victim(self) -> bool:
         nodes = self._cluster.nodes
-        name, statuses = nodes[self._victim].core.membership.me.name, [each.core.status for each in nodes.values()]
+        name, statuses = nodes[self._victim].core.membership.me.name, [*map(self._cluster.status, nodes)]
         is_ailing = any(each.ailment and each.name == name for status in statuses for each in status.members)
         return is_ailing or any(each.node == name for status in statuses for each in status.hindrances)
 

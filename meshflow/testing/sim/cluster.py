@@ -22,7 +22,7 @@ from meshflow.core.upkeep.schedules import Calendar, as_schedule
 from meshflow.core.worker.bookings import Capacity
 from meshflow.ids import NodeId, RunId, new_node_id, new_run_id
 from meshflow.protocol import wire
-from meshflow.protocol.client_messages import StoreAsk
+from meshflow.protocol.client_messages import NodeStatus, StoreAsk
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
@@ -138,6 +138,10 @@ class Cluster:
         owner = self.record(run).owner
         assert owner is not None, f"run {run} was not claimed yet"
         return owner
+
+    def status(self, node: NodeId) -> NodeStatus:
+        """What a node would tell a client now."""
+        return self.nodes[node].core.status_at(self.now)
 
     def refused_append_count(self) -> int:
         """The number of refused writes by former owners."""
