@@ -12,6 +12,7 @@ from typing import Protocol, Unpack
 
 from meshflow.core.lifetime import Lifetime
 from meshflow.core.membership.membership import MemberFields, Membership
+from meshflow.core.membership.relaying import pass_on
 from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.definitions import Definitions
@@ -26,9 +27,7 @@ from meshflow.core.worker.backlog import Spool
 from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
-from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls
-from meshflow.protocol import wire
 from meshflow.protocol.asks import NodeRegistration, OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
@@ -61,7 +60,6 @@ from meshflow.protocol.messages import (
     Forfeited,
     Gossip,
     Holding,
-    MembershipMessage,
     Message,
     Offer,
     Output,
@@ -89,8 +87,6 @@ from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import CreateRun
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
-
-_DIRECT = MembershipMessage | Relayed
 
 _REFUSED_S = 600.0
 """For this time the status names a refused node, unless its host has started a new one."""
@@ -257,35 +253,13 @@ class Node:
         match message:
             case Probe() | ProbeAck() | ProbeRequest() | ProbeNack() | Gossip() | Sync():
                 return self._propagate(self.membership.handle(sender, message, now), now)
-            case Relayed(target=target) if target != self.id:
-                return [Send(target, message)] if message.origin == sender and self._is_member(target) else []
+            case Relayed():
+                return pass_on(self.membership, sender, message)
             case _:
                 self._jobs_at = now
                 self.membership.note_contact(sender, now)
                 self._callers.note_contact(sender, now)
                 return self._handle_work(sender, message, now)
-
-    def unwrap(self, sender: NodeId, message: Message) -> tuple[NodeId, Message]:
-        """A received message as `handle` takes it: after a detour, the original and its origin."""
-        if not isinstance(message, _DIRECT):
-            self.membership.links.answered(sender)
-        elif isinstance(message, Relayed) and message.target == self.id and self._is_member(message.origin):
-            self.membership.links.expect(message.origin)  # The answers may need a detour too.
-            try:
-                return message.origin, wire.decode_message(message.data, len(message.data))
-            except PeerError:
-                return sender, message
-        return sender, message
-
-    def route(self, send: Send) -> Send:
-        """What the shell must send for this effect: a message to a helper, if the link to the receiver is cut."""
-        links = self.membership.links
-        if send.to not in self.membership.members or isinstance(send.message, _DIRECT):
-            return send
-        links.expect(send.to)
-        if (helper := links.detours.get(send.to)) is None:
-            return send
-        return Send(helper, Relayed(self.id, send.to, wire.encode_message(send.message, is_sound=True)))
 
     def _handle_work(self, sender: NodeId, message: Message, now: float) -> list[Effect]:
         match message:

@@ -100,6 +100,7 @@ class Standing:
             Hindrance("cut_off", each.name, each.address) for each in self._registry.strays() if each.reach <= reach
         ]
         detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
+        detours = [pair for pair in detours if not members[pair[0]].is_keeper]
         found += [Hindrance("cut_link", members[peer].name, members[helper].name) for peer, helper in detours]
         if (share := self._membership.stopped_share(now)) >= _STARVED_SHARE:
             found.append(Hindrance("starved", self._membership.me.name, f"{share:.0%}"))

@@ -21,6 +21,7 @@ from itertools import chain
 from pathlib import Path
 
 from meshflow.core.membership.membership import Membership
+from meshflow.core.membership.relaying import pass_on, route, unwrap
 from meshflow.event_log import log_problem
 from meshflow.ids import KEYSPACE, NodeId
 from meshflow.keyspace import run_keys, run_requests
@@ -46,7 +47,7 @@ from meshflow.protocol.effects import Effect, Emit, Forget, Send, SendTo
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberUpdated
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, Decided, Keeper, KeyspaceMessage, Layout
-from meshflow.protocol.messages import MembershipMessage, Message, Signal, SignalAnswer
+from meshflow.protocol.messages import MembershipMessage, Message, Relayed, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Answer, Append, ReadLog
 from meshflow.store.store_thread import StoreThread
@@ -169,8 +170,8 @@ class KeeperLoop(EngineHost):
     def _read_messages(self) -> None:
         now, at_ms = self._loop.time(), now_ms()
         deferred, self._deferred = self._deferred, []
-        for sender, message in chain(deferred, self._transport.receive(_RECEIVE_LIMIT)):
-            self._dispatch(sender, message, now, at_ms)
+        for received in chain(deferred, self._transport.receive(_RECEIVE_LIMIT)):
+            self._dispatch(*unwrap(self._membership, *received), now, at_ms)
         for peer in self._transport.disconnected():
             self._perform(self._membership.disconnected(peer, now))
         for problem in self._transport.problems():
@@ -181,6 +182,8 @@ class KeeperLoop(EngineHost):
         keyspace only count if the sender is a known keeper."""
         if isinstance(message, MembershipMessage):
             self._perform(self._membership.handle(sender, message, now))
+        elif isinstance(message, Relayed):
+            self._perform(pass_on(self._membership, sender, message))
         elif isinstance(message, AskKeys | UseKeys):
             self._keys.handle(sender, message)
         elif isinstance(message, SignalAnswer):
@@ -290,8 +293,9 @@ class KeeperLoop(EngineHost):
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Send(to=to, message=message):
-                    self._transport.send(to, message)
+                case Send():
+                    send = route(self._membership, effect)
+                    self._transport.send(send.to, send.message)
                 case SendTo(address=address, message=message):
                     self._transport.send_to(address, message)
                 case Forget(peer=peer):

@@ -18,6 +18,7 @@ from typing import Unpack
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
+from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.core.worker import signals
 from meshflow.event_log import log_event, log_problem
@@ -275,7 +276,7 @@ class NodeLoop:
         now = self._now()
         needs_turn = False
         for received in self.transport.receive(_RECEIVE_LIMIT):
-            sender, message = self.node.unwrap(*received)
+            sender, message = unwrap(self.node.membership, *received)
             if isinstance(message, AskKeys | UseKeys):
                 self.keys.handle(sender, message)
                 continue
@@ -306,7 +307,7 @@ class NodeLoop:
         for effect in self.node.perform(effects):
             match effect:
                 case Send():
-                    send = self.node.route(effect)
+                    send = route(self.node.membership, effect)
                     if not self.transport.send(send.to, send.message) and not self.transport.has_route_to(send.to):
                         self.node.send_failed(send.to)
                 case SendTo(address=address, message=message):

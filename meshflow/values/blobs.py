@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.core.membership.relaying import route
 from meshflow.core.node import Node
 from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId, is_calls
@@ -245,7 +246,7 @@ class Blobs:
 
     def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""
-        routed = self._node.route(Send(node, message))
+        routed = route(self._node.membership, Send(node, message))
         self._transport.send(routed.to, routed.message)
 
     # --- inside ---

@@ -14,7 +14,7 @@ import math
 from meshflow.ids import NodeId
 
 RELAY_BUILD = 9
-"""Nodes with a lower `version.BUILD` neither pass messages on, nor understand those that were."""
+"""While a node has a lower `version.BUILD`, there are no detours, because neither it nor its keeper knows them."""
 
 
 class Links:
@@ -47,9 +47,9 @@ class Links:
 
     def checked(self, peer: NodeId, answerer: NodeId | None) -> None:
         """A check has ended with an answer of `peer` or of a helper; None: without any."""
-        if answerer in (peer, None):
+        if answerer is None or answerer == peer:
             self.detours.pop(peer, None)
-        elif answerer is not None:
+        else:
             self.detours[peer] = answerer
 
     def deadline(self) -> float:

@@ -354,7 +354,11 @@ class Membership:
         return [] if probe is None else [self._probe(probe)]
 
     def _check_link(self, peer: NodeId, now: float) -> list[Effect]:
-        if not self._beliefs.is_living(peer) or min(self.members[peer].build, self.me.build) < RELAY_BUILD:
+        if (
+            peer == self.me.id
+            or not self._beliefs.is_living(peer)
+            or any(each.build < RELAY_BUILD for each in self.nodes())
+        ):
             self.links.checked(peer, None)
             return []
         probe = self._probes.open(peer, now, 2 * self.links.pause_s, asks_after_s=self.links.pause_s)
@@ -365,8 +369,7 @@ class Membership:
 
     def _note_answerer(self, probe: PendingProbe, answerer: NodeId) -> None:
         if probe.is_check:
-            if answerer == probe.target or (answerer in self.members and self.members[answerer].build >= RELAY_BUILD):
-                self.links.checked(probe.target, answerer)
+            self.links.checked(probe.target, answerer)
         elif answerer != probe.target:
             self.links.expect(probe.target)
         if answerer == probe.target and self.members.get(answerer, self.me).status is Status.ALIVE:

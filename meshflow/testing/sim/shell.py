@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import assert_never
 
+from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import (
@@ -79,7 +80,7 @@ class Shell:
 
     def receive(self, sender: NodeId, message: Message) -> bool:
         """Receive a message; a paused node does so after its pause. False: the node is dead."""
-        self.input(lambda core: core.handle(*core.unwrap(sender, message), self._world.clock.now))
+        self.input(lambda core: core.handle(*unwrap(core.membership, sender, message), self._world.clock.now))
         return self.life.is_alive
 
     def disconnected(self, peer: NodeId) -> None:
@@ -149,7 +150,7 @@ class Shell:
         for effect in effects:
             match effect:
                 case Send():
-                    routed = self.core.route(effect)
+                    routed = route(self.core.membership, effect)
                     self._world.send(self.id, routed.to, routed.message)
                 case SendTo(address=address, message=message):
                     self._world.send_to(self.id, address, message)
