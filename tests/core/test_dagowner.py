@@ -433,8 +433,8 @@ def test_attempts_of_nodes_that_are_gone_already_are_queued_again() -> None:
 
 @pytest.mark.parametrize(
     "stale",
-    [attempt(-1), attempt(4), attempt(0, epoch=2), attempt(0, 2**62), attempt(1, 1), attempt(2), attempt(3)],
-    ids=["no task", "no task", "our epoch", "absurd", "older than the last", "parent not done", "another runs"],
+    [attempt(-1), attempt(4), attempt(0, epoch=2), attempt(0, 2**62), attempt(1, 1), attempt(3)],
+    ids=["no task", "no task", "our epoch", "absurd", "older than the last", "another runs"],
 )
 def test_stale_attempts_are_cancelled_after_log_write(stale: Attempt) -> None:
     driven = takeover(
@@ -448,11 +448,28 @@ def test_cancelled_attempt_is_not_adopted_when_its_task_becomes_ready() -> None:
     driven = takeover(edges="a>b")
     doom = Send(ANN, Cancel((attempt(1),)))
     driven.owner.on_holding(ANN, [attempt(1)], 0.1)
-    assert driven.write().released == [doom]
+    driven.owner.wake(1.0)
+    assert (driven.write().released, driven.queued()) == ([], [])
+    driven.owner.wake(1.1)
+    assert driven.queued() == [0]
     driven.fold.apply(ended(0))
-    driven.owner.on_holding(ANN, [attempt(1)], 0.2)
+    driven.owner.on_holding(ANN, [attempt(1)], 1.2)
     assert driven.write().released == [doom]
     assert 1 not in driven.owner.active
+
+
+def test_work_far_beyond_the_log_of_the_last_owner_is_kept_in_whatever_order_it_is_reported() -> None:
+    driven = takeover(names="a b c d e", edges="a>b a>c b>d c>d d>e a>e")
+    driven.owner.on_holding(ANN, [attempt(1), attempt(3)], 0.1)
+    driven.report(finished(attempt(1)))
+    driven.report(finished(attempt(3)), first=2)
+    driven.owner.wake(0.1)
+    driven.owner.on_holding(BOB, [attempt(0), attempt(2), attempt(4)], 0.1)
+    driven.report(finished(attempt(0)), finished(attempt(2)), by=BOB)
+    driven.owner.wake(0.2)
+    assert driven.fold.states == [State.COMPLETED] * 4 + [State.RUNNING]
+    driven.owner.wake(2.0)
+    assert driven.queued() == []
 
 
 def test_holding_list_sent_before_takeover_query_does_not_lose_attempts() -> None:

@@ -374,7 +374,7 @@ class DagOwner:
         if self._absent.is_awaited(sender):  # invariant 10
             return []
         effects: list[Effect] = []
-        for report in self._receipts.take(sender, message):
+        for report in self._receipts.take(sender, self._takeover.ripe_part(sender, message)):
             match report:
                 case Finished():
                     effects += self._finished(sender, report, now)
@@ -506,13 +506,13 @@ class DagOwner:
         these attempts to the previous one."""
         if self._absent.is_awaited(sender):  # invariant 10
             return []
-        if is_answer or listed:
-            self._takeover.settle(sender)
         self.active.note_contact(sender, now)
         unknown = [attempt for attempt in listed if not self.active.is_current(attempt, sender)]
         # A later owner decides about attempts of a later epoch.
         mine = [attempt for attempt in unknown if attempt.epoch <= self.log.epoch]
-        stale = tuple(attempt for attempt in mine if not self._adopt(sender, attempt, now))
+        stale = tuple(attempt for attempt in mine if not self._adopt_or_keep(sender, attempt, now))
+        if is_answer or listed:
+            self._takeover.settle(sender)
         if stale and (self.log.is_idle or any(attempt not in self._cancelled for attempt in stale)):
             # The log may not contain the reason yet, so another owner might still have to accept them.
             self._cancelled.update(dict.fromkeys(stale))
@@ -541,14 +541,40 @@ class DagOwner:
                 self.log.add(then=[Send(sender, Cancel((attempt,)))])
         return effects
 
-    def _adopt(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
-        """An attempt of the previous owner whose start is not in the log continues, and is now a current attempt."""
+    def _is_inherited(self, attempt: Attempt) -> bool:
+        """Whether the previous owner may have started an attempt that the log lacks."""
         task = attempt.task
         if not 0 <= task < self.fold.total_count or attempt.epoch >= self.log.epoch or task in self.active:
             return False
-        if attempt in self._cancelled:
+        return attempt not in self._cancelled and self.fold.attempts[task] < attempt.attempt < _MAX_NUMBER
+
+    def _adopt_or_keep(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
+        """Returns whether a listed attempt is adopted, or may still be (`inquiry.py`)."""
+        if attempt in self._takeover.early or self._adopt(sender, attempt, now):
+            return True
+        if not (self._takeover.is_open and self._is_inherited(attempt)) or self.fold.states[attempt.task].is_final:
             return False
-        if not self.fold.attempts[task] < attempt.attempt < _MAX_NUMBER:
+        self._takeover.note_early(attempt, sender, now)
+        return True
+
+    def _adopt_early(self, now: float) -> list[Effect]:
+        """Adopt the early attempts whose turn has come, and accept their reports, which may make others ready."""
+        takeover = self._takeover
+        effects: list[Effect] = []
+        before: tuple[int, int] | None = None
+        while before != (before := (len(takeover.early), self.fold.done_count)):
+            for attempt, node in [*takeover.early.items()]:
+                if node in self._dispatcher.members and self._adopt(node, attempt, now):
+                    takeover.note_adopted(attempt, now)
+            self._cancelled.update(dict.fromkeys(takeover.give_up(now)))
+            for sender, message in takeover.take_deferred():
+                effects += self.reports(sender, message, now)
+        return effects
+
+    def _adopt(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
+        """An attempt of the previous owner whose start is not in the log continues, and is now a current attempt."""
+        task = attempt.task
+        if not self._is_inherited(attempt):
             return False
         if not self.fold.is_open(task):
             # In a chain, it is behind a task whose end is not known yet (invariant 6). Otherwise, the end of its parent
@@ -646,6 +672,8 @@ class DagOwner:
     def wake(self, now: float) -> list[Effect]:
         """Queue and rank tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
         effects = self.fits.flush(now) if self.fits.is_restricted else []
+        if self._takeover.early:
+            effects += self._adopt_early(now)
         if self.fits.has_changed or self._setbacks.has_changed:
             self.fits.has_changed = self._setbacks.has_changed = False
             self._push(self.waiting_of(self._dispatcher.remove_run(self.run)))
