@@ -11,7 +11,7 @@ from meshflow.errors import StoreError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunEnded, RunRecord
-from meshflow.protocol.requests import Append, ListNodes, PutBlob, RemoveDocument, WriteOutput
+from meshflow.protocol.requests import Append, ListNodes, PutBlob, RegisterNode, RemoveDocument, WriteOutput
 from meshflow.store.export import Item, creations
 from meshflow.store.mongo_encoding import decode_run
 from meshflow.store.mongo_removals import ids_of
@@ -41,7 +41,8 @@ class MongoExport:
                 yield from self._data(run)
         (nodes,) = self._requests.perform([ListNodes()])
         assert isinstance(nodes, tuple), nodes
-        yield from nodes
+        # Whom a node has reached is in no export, and a move compares two of them.
+        yield from (RegisterNode(each.node, each.address, each.seen_at, each.name) for each in nodes)
         left = {doc["_id"] for doc in self._tables["runs"].find({}, fields=())}
         yield from creations(record for run, record in records.items() if workflow_of(run) in left)
 

@@ -31,6 +31,7 @@ from meshflow.protocol.requests import (
     PauseRun,
     Pickled,
     PutBlob,
+    Reach,
     ReadLog,
     ReadOutput,
     RegisterNode,
@@ -102,6 +103,13 @@ def test_a_backup_restores_whole_into_any_kind_of_store(make, tmp_path, source_k
     assert target.perform(READS) == source.perform(READS)
     assert digest(export_target()) == digest(export())
     assert target.perform([EXTENSION, GetField(RUN, "data", "list")]) == [True, (True, [1])]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_all_kinds_of_store_export_a_lone_node_alike(make, kind):
+    store, export = make(kind)
+    store.perform([RegisterNode("n", "tcp://h:1", 3.0, "name", Reach.ALONE)])
+    assert [*export()] == [RegisterNode("n", "tcp://h:1", 3.0, "name")]
 
 
 def test_a_restore_changes_nothing_that_the_store_has(backup):
