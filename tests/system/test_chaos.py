@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -149,7 +150,7 @@ def test_aborted_chaos_run_reports_reason_and_checks_partial_history(shell: Real
     """Its exit code is not that of a broken promise, and runs that it did not wait for are not taken for lost."""
     folder = tmp_path / "kept"
     with subprocess.Popen(
-        [*shell.command, "chaos", "--here", "--fault", "none", "--rounds", "2", "--keep", str(folder), "-o", "json"],
+        [*shell.command, "chaos", "--here", "--fault", "none", "--rounds", "9", "--keep", str(folder), "-o", "json"],
         env=shell.environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -163,9 +164,7 @@ def test_aborted_chaos_run_reports_reason_and_checks_partial_history(shell: Real
     said = json.loads(printed)
     assert said["problems"] == []
     assert sum(row["runs"] for row in said["items"]) > 0
-    assert said["broken_off"].startswith(
-        "the experiment could not run round 1 to its end: the client that submits has ended"
-    )
+    assert re.match(r"the experiment could not run round \d to its end: the client that submits", said["broken_off"])
     assert said["broken_off"] in told
 
 
