@@ -81,6 +81,21 @@ def test_there_is_no_second_opinion_on_one_host_or_for_a_task_that_may_run_once(
     assert starts(cluster).total() == 1
 
 
+@pytest.mark.parametrize(
+    "error",
+    [
+        "MissingFile: no file on volume 'lab' fits 'raw/*.csv': /data/ is empty",
+        "MissingFile: there is no file 'raw/a.csv' on volume 'lab' (/data)",
+        "StepFailed: the command has ended with exit code 127; its last lines:\nsh: 1: bwa: not found",
+    ],
+)
+def test_a_volume_that_is_not_mounted_or_a_missing_program_needs_no_retries(error):
+    cluster, nodes = mesh()
+    cluster.nodes[nodes[0]].life.error = error
+    assert end_of(cluster, submit(cluster, 6, Program(0.2))) is State.COMPLETED
+    assert starts(cluster)[nodes[0]]
+
+
 def test_tasks_that_always_fail_at_first_leave_all_hosts_at_work():
     cluster, nodes = mesh()
     assert end_of(cluster, submit(cluster, 90, Program(0.2, failures=1), retries=1)) is State.COMPLETED

@@ -34,9 +34,9 @@ _REFUSALS = (
     *("No such file or directory", "Permission denied", "No space left on device", "Disk quota exceeded"),
     *("Read-only file system", "Input/output error", "Stale file handle", "Transport endpoint is not connected"),
     *("Network is unreachable", "Illegal instruction", "SIGILL", ": not found", "command not found"),
-    *("FileNotFoundError", "PermissionError"),
+    *("FileNotFoundError", "PermissionError", "VolumeFailed", "no file on volume", "there is no file"),
 )
-"""What the operating system says if a host lacks something that others may have."""
+"""What the operating system or a volume says if a host lacks something that others may have."""
 
 _ALL = ""
 """In place of a kind."""
