@@ -104,6 +104,15 @@ class Installer:
             [*(uv if self._uv else pip), *["--no-deps"] * is_exact, "-r", self.write("requirements.txt", requirements)]
         )
 
+    def _install_usual_build(self, requirement: str) -> list[str]:
+        """Indexes lack builds such as `torch+cpu`, and the usual one needs more packages. Returns as its caller."""
+        usual, is_special, _ = requirement.partition("+")
+        if is_special:
+            with suppress(RuntimeError):
+                self.install([usual], is_exact=False)
+                return []
+        return [requirement]
+
     def install_available(self, requirements: list[str]) -> list[str]:
         """Returns those that cannot be installed. An installer refuses all if one is not in the index, as many packages
         of conda are not."""
@@ -115,6 +124,6 @@ class Installer:
                 raise
             half = len(requirements) // 2
             if not half:
-                return requirements
+                return self._install_usual_build(requirements[0])
             return self.install_available(requirements[:half]) + self.install_available(requirements[half:])
         return []

@@ -57,10 +57,10 @@ def lock(given: "str | os.PathLike[str]", base_folder: str, *, runs_functions: b
     """
     name = os.fspath(given)
     if given == HERE:
-        from meshflow.environments.packages import requirements
+        from meshflow.environments.packages import builds
 
-        digest = digest_of(PLATFORM, PYTHON, requirements())
-        return Environment(REQUIREMENTS, name, "\n".join(requirements()), digest, PYTHON, skips_missing=True)
+        digest = digest_of(PLATFORM, PYTHON, builds())
+        return Environment(REQUIREMENTS, name, "\n".join(builds()), digest, PYTHON, skips_missing=True)
     path = Path(os.path.abspath(os.path.join(base_folder, os.path.expanduser(name))))
     try:
         if path.suffix.lower() in _KINDS and not path.is_dir():

@@ -46,13 +46,3 @@ def builds() -> list[str]:
     """The packages that came from an index, with their whole versions. Under the names of the others, an index may have
     the code of strangers."""
     return [f"{name}=={each.version}" for name, each in installed().items() if not _origin(each)]
-
-
-def requirements() -> list[str]:
-    """The same with `public` versions."""
-    return [*map(public, builds())]
-
-
-def public(version: str) -> str:
-    """A version without the part that only its builder knows, such as `+cpu`."""
-    return version.partition("+")[0]

@@ -118,9 +118,6 @@ def install(folder: str, base: str, version: str, requirements: list[str], archi
         installer.create(fitting, version)
         installer.install(requirements[:1])
         missing = installer.install_available(requirements[1:])
-        for special in (each for each in missing if "+" in each):  # The usual build of torch+cpu needs more packages.
-            with suppress(RuntimeError):
-                installer.install([special.partition("+")[0]], is_exact=False)
         # Another release of the same minor version is better than none.
         minors = (re.match(r".*==\d+\.\d+\.", each) for each in missing if "+" not in each)
         installer.install_available([f"{each[0]}*" for each in minors if each])

@@ -164,10 +164,10 @@ def test_only_packages_of_an_index_or_of_conda_are_requested(home: Path) -> None
         (folder / "INSTALLER").write_text(f"{tool}\n")
         if origin:
             (folder / "direct_url.json").write_text(json.dumps(origin))
-    program = "from meshflow.environments.packages import requirements; print(*requirements())"
+    program = "from meshflow.environments.packages import builds; print(*builds())"
     first, *others = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert first.startswith("cloudpickle==")
-    assert {"of-conda==1", "plain==1"} <= {*others}
+    assert {"of-conda==1+local", "plain==1+local"} <= {*others}
     assert not [each for each in others if each.startswith(("private=", "meshflow", "pip="))]
 
 
