@@ -29,6 +29,7 @@ class Candidate(Struct):
     is_draining: bool = False
     is_leaving: bool = False
     admitted: tuple[str, ...] = ()
+    is_starved: bool = False
 
 
 def candidates(members: Sequence[Member], store: str) -> list[Candidate]:
@@ -37,7 +38,7 @@ def candidates(members: Sequence[Member], store: str) -> list[Candidate]:
     for member in members:
         if (offer := member.replica) is not None and member.store == store:
             address = f"{_host_of(member.address.removeprefix('tcp://'))}:{offer.port}"
-            more = (member.host, member.is_draining, offer.is_leaving, offer.admitted)
+            more = (member.host, member.is_draining, offer.is_leaving, offer.admitted, offer.is_starved)
             found[offer.replica] = Candidate(offer.replica, address, *more)
     return list(found.values())
 
@@ -78,6 +79,17 @@ def leaving_voter(replicas: Sequence[Replica], offers: Sequence[Candidate]) -> R
         return None
     leaving = [each for each in voters if by_id[each.id].is_leaving]
     return leaving[0] if leaving and not all(by_id[each.id].is_draining for each in voters) else None
+
+
+def is_only_starved(me: str, replicas: Sequence[Replica], offers: Sequence[Candidate]) -> bool:
+    """Whether `me` is starved, and the other voters are a majority that is current and well."""
+    well = [offer.id for offer in offers if not offer.is_starved]
+    others = [each for each in replicas if each.has_vote and each.id != me]
+    return (
+        any(offer.id == me and offer.is_starved for offer in offers)
+        and len(others) > 1
+        and all(each.id in well and each.state in _WHOLE for each in others)
+    )
 
 
 def may_leave(me: str, replicas: Sequence[Replica], members: Sequence[Member], store: str) -> bool:

@@ -22,7 +22,8 @@ MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | Memb
 
 _PATIENCE = 12
 
-_STARVED_SHARE = 0.5
+STARVED_SHARE = 0.4
+"""A node is *starved* if it has not been able to run for this part of the recent time."""
 
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
@@ -102,6 +103,6 @@ class Standing:
         detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
         detours = [pair for pair in detours if not members[pair[0]].is_keeper]
         found += [Hindrance("cut_link", members[peer].name, members[helper].name) for peer, helper in detours]
-        if (share := self._membership.stopped_share(now)) >= _STARVED_SHARE:
+        if (share := self._membership.stopped_share(now)) >= STARVED_SHARE:
             found.append(Hindrance("starved", self._membership.me.name, f"{share:.0%}"))
         return (*found, *self._runs.blames.current(now))

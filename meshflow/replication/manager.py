@@ -6,7 +6,7 @@ Invariants:
 1. The server of an empty folder starts only after the primary has admitted its id. So it never votes in the place of
    a replica whose data are lost.
 2. A replica is given up only while another one is primary.
-3. A primary whose disk hangs, or which misses a host that another replica reaches, makes room for another.
+3. A primary makes room for another if its disk hangs, it is starved, or it misses a host that another replica reaches.
 """
 
 import logging
@@ -65,6 +65,7 @@ class Situation(NamedTuple):
     keys: tuple[MeshKey, ...]
     is_store_failing: bool = False
     is_leaving: bool = False
+    is_starved: bool = False
 
 
 class ReplicaManager:
@@ -199,7 +200,7 @@ class ReplicaManager:
     def _offer(self, identity: Identity, now: Situation) -> None:
         is_primary = any(each.id == identity.id and each.state is ReplicaState.PRIMARY for each in self.replicas)
         admitted = tuple(each.id for each in self.replicas) if is_primary else ()
-        self.offer = ReplicaOffer(identity.id, identity.port, admitted, now.is_leaving)
+        self.offer = ReplicaOffer(identity.id, identity.port, admitted, now.is_leaving, now.is_starved)
 
     # --- the server ---
 
@@ -289,7 +290,11 @@ class ReplicaManager:
                 _LOG.info("the other host has lost its replica of the store, so this one goes on alone")
         elif primary.id != me:
             return
-        elif rules.leaving_voter(view.replicas, offers) == primary or self._is_bypassed(view, now):
+        elif (
+            rules.leaving_voter(view.replicas, offers) == primary
+            or rules.is_only_starved(me, view.replicas, offers)
+            or self._is_bypassed(view, now)
+        ):
             self._admin.step_down()
         elif changed := rules.next_step(view.replicas, offers):
             self._admin.change(view, changed)

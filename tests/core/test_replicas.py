@@ -145,3 +145,18 @@ def test_a_majority_notices_that_a_host_which_was_cut_off_has_taken_its_votes():
     after = rules.alone(THREE, "c", "c:1")
     assert rules.usurper(working, after).id == "c"
     assert rules.usurper(stuck, after) is rules.usurper(after, after) is rules.usurper(working, THREE) is None
+
+
+@pytest.mark.parametrize(
+    ("starved", "replicas", "steps_down"),
+    [
+        ("a", THREE, True),
+        ("", THREE, False),
+        ("ab", THREE, False),
+        ("a", THREE[:2], False),
+        ("a", [*THREE[:2], replica("c", BEHIND)], False),
+    ],
+)
+def test_a_starved_primary_makes_room_only_for_a_majority_that_is_well(starved, replicas, steps_down):
+    offered = [offer(name, is_starved=name in starved) for name in "abc"]
+    assert rules.is_only_starved("a", replicas, offered) is steps_down
