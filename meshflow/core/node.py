@@ -290,8 +290,10 @@ class Node:
                 self._runs.dispatcher.demand(sender, granted, received, now)
                 stuck = [each for each in message.stuck if each[1] != NO_STORE or self._standing.is_steady(now)]
                 return self._runs.on_holding(sender, attempts, now, answers, stuck)
+            case Cancel(attempts=attempts, are_lost=True):
+                self._worker.refuse(attempts)
             case Cancel(attempts=attempts):
-                return self._worker.cancel(attempts, are_lost=message.are_lost)
+                return self._worker.cancel(attempts)
             case Stopping(run=run):
                 return self._worker.stopping(run)
             case Wanted(wants=wants, is_caller=is_caller):

@@ -302,7 +302,7 @@ class Cancel(Struct, tag=13):
 
     attempts: tuple[Attempt, ...]
     are_lost: bool = False
-    """Whether their jobs were lost on the way, and must not start if they still arrive."""
+    """Whether their jobs were lost on the way, and must not start if they still arrive. Nothing is ended."""
 
 
 class Stopping(Struct, tag=14):

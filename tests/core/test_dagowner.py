@@ -27,7 +27,8 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import SetFields, UpdateRun, WriteOutput
-from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, dag_record, ended, finished, started, task
+from meshflow.version import BUILD
+from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, dag_record, ended, finished, member, started, task
 from tests.core.driven import WALL, DrivenDag, asked, cancelled, lost, recorded, requeued, takeover
 
 STRANGER = NodeId("stranger")
@@ -297,6 +298,7 @@ def test_attempt_unknown_to_its_node_is_requeued() -> None:
     driven.hand_out(0, 1, now=0.0)
     assert driven.owner.on_holding(ANN, [attempt(1)], 2.0) == []
     why = "its node does not know of it"
+    driven.dispatcher.set_members([member(ANN, build=BUILD), member(BOB)])
     assert driven.owner.on_holding(ANN, [attempt(1)], 2.1) == [
         Send(ANN, Cancel((attempt(0),), are_lost=True)),
         requeued("a", 1, why),

@@ -317,8 +317,9 @@ def test_cancel_kills_running_attempts_and_returns_queued_ones() -> None:
 
 def test_a_job_that_arrives_after_it_was_given_up_does_not_start() -> None:
     working = Working(slots=2)
-    working.worker.cancel([attempt(0)], are_lost=True)
-    working.get(attempt(0), attempt(1))
+    working.get(attempt(1))
+    working.worker.refuse([attempt(0), attempt(1)])
+    working.get(attempt(0))
     assert [each for each, _, _ in working.worker.running] == [attempt(1)]
 
 

@@ -208,7 +208,7 @@ class Worker:
         if not granted:
             self._return_job(held)
 
-    def cancel(self, attempts: Sequence[Attempt], *, are_lost: bool = False) -> list[Effect]:
+    def cancel(self, attempts: Sequence[Attempt]) -> list[Effect]:
         """End these attempts for their owner. Those that have not started are returned, and running ones are killed."""
         effects: list[Effect] = []
         for attempt in attempts:
@@ -218,9 +218,12 @@ class Worker:
                 effects.append(Kill(attempt, "cancelled", self.settings.kill_grace_s))
             elif held is not None:
                 self._return_job(held)
-            elif are_lost:
-                self._ended.note(attempt, None)
         return effects
+
+    def refuse(self, attempts: Sequence[Attempt]) -> None:
+        """Ignore the jobs of these attempts if they still arrive. Those that are here may have another owner by now."""
+        for attempt in [each for each in attempts if each not in self._held]:
+            self._ended.note(attempt, None)
 
     def interrupt(self, grace_s: float) -> list[Effect]:
         """End the running tasks that go on from their checkpoints elsewhere. They have this time to write one."""
