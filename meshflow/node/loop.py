@@ -235,7 +235,10 @@ class NodeLoop:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
             self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
-            stuck = self._stalls.find(self._supervisor.pids, self._fetching, self._blobs.exchange.crawling, now)
+            stuck = self._stalls.of_link(
+                self._fetching, self._blobs.exchange.crawling, self._blobs.slow_host_count(), now
+            )
+            stuck |= self._stalls.of_disk(self._supervisor.pids, now)
             self.node.set_stuck(stuck, self._stalls.ailment)
             for poll in self.pollers:
                 poll()

@@ -54,6 +54,8 @@ class AskBlob(Struct, tag=33):
     """Whether the sender may be told to wait, or to ask a node with a copy, and takes a small blob in the answer."""
     start: int = -1
     """From 0: the answer must contain the piece that begins here."""
+    is_crawling: bool = False
+    """Whether this only says that blobs from the receiver arrive very slowly. It gets no answer."""
 
 
 class BlobAt(Struct, tag=34):

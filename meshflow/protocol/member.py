@@ -15,9 +15,12 @@ MAX_FURTHER_HOSTS = 7
 
 NO_STORE = "gets no answer from the store"
 NO_DISK = "waits for a disk that does not answer"
-NO_LINK = "sends its results too slowly"
+NO_LINK = "has a link on which large values crawl"
 AILMENTS = {NO_STORE: "its way to the store", NO_DISK: "its disks and mounts", NO_LINK: "its network"}
 """The ailments of members, each with the place of its cause."""
+
+SLOW_INPUT = "gets its input too slowly"
+"""A further cause of stuck attempts. It is no ailment, because the link of the other side may be the slow one."""
 
 
 class Status(IntEnum):

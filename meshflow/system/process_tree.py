@@ -169,6 +169,14 @@ def has_ended(child: int) -> bool:
     return os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
+def is_running(pid: int) -> bool:
+    """Whether a process exists, and has not ended."""
+    try:
+        return _stat_of(pid)[0] not in (b"Z", b"X")
+    except OSError:
+        return False
+
+
 def session_of(pid: int) -> int:
     """The process id of the leader of this process's session; 0: the process is gone."""
     try:

@@ -171,9 +171,15 @@ class Blobs:
 
         save_next()
 
+    def slow_host_count(self) -> int:
+        """The number of the members' hosts with which blobs have lately crawled."""
+        members = self._node.membership.members
+        return len({members[node].host for node in self.exchange.slow_partners() if node in members})
+
     def drop(self, run: RunId, keys: tuple[str, ...]) -> None:
         """Remove blobs that are no longer needed; empty: all blobs of the run."""
         self._shelf.drop(run, keys)
+        self.exchange.abandon(run, keys or self._fetches)
         for fetch in [each for each in self._ahead if each.run == run and (not keys or each.value.blob in keys)]:
             self._ahead.remove(fetch)
 

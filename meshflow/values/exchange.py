@@ -13,8 +13,8 @@ Invariants:
 
 import asyncio
 import socket
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -46,7 +46,9 @@ _SILENT_ASKS = 5
 """Pieces are requested again after this number of pauses without one, for each value that shares the link."""
 
 _CRAWL_ASKS, _CRAWL_BYTES = 6, 1_000_000
-"""Blobs *crawl* if all together have brought less than this within this number of pauses."""
+"""Blobs *crawl* if all from one node have brought less than this within this number of pauses."""
+
+_SLOW_S = 30.0
 
 _CLOSED_S = 600.0
 """For this time, a port that could not be reached is not tried again."""
@@ -145,6 +147,7 @@ class Exchange:
         self._fanout = Fanout(loop, self._on_request, self._refer, sends_once=host is None)
         self._closed_until: dict[NodeId, float] = {}
         """The holders whose ports cannot be reached."""
+        self._slow_until: dict[NodeId, float] = {}
         self._listener: socket.socket | None = None
         """The socket for blobs from this host. It is opened when this node first needs a blob."""
 
@@ -154,12 +157,25 @@ class Exchange:
         return not self._requests and self._fanout.is_idle
 
     @property
-    def crawling(self) -> list[str]:
-        """The keys of the blobs that come or go so slowly that a link must be at fault."""
-        arriving = [each for each in self._requests.values() if each.sizes]
-        if sum(each.sizes[-1] - each.sizes[0] for each in arriving) >= _CRAWL_BYTES:
-            return []
-        return [each.key for each in arriving if len(each.sizes) > _CRAWL_ASKS]
+    def crawling(self) -> dict[str, NodeId]:
+        """The keys of the blobs that come or go so slowly that a link must be at fault, each with the other node."""
+        moved: Counter[NodeId] = Counter()
+        for each in [each for each in self._requests.values() if each.sizes]:
+            moved[each.holder] += each.sizes[-1] - each.sizes[0]
+        watched = [each for each in self._requests.values() if len(each.sizes) > _CRAWL_ASKS]
+        return {each.key: each.holder for each in watched if moved[each.holder] < _CRAWL_BYTES}
+
+    def slow_partners(self) -> list[NodeId]:
+        """The nodes with which blobs have lately crawled, in either direction."""
+        self._slow_until = {node: until for node, until in self._slow_until.items() if until > self._loop.time()}
+        return [*self._slow_until]
+
+    def abandon(self, run: RunId, keys: Container[str]) -> None:
+        """These blobs are no longer needed. Those that crawl must not hold up others."""
+        slow = self.crawling.values() if self._slow_until else ()
+        for number, each in [*self._requests.items()]:
+            if each.run == run and each.key in keys and each.holder in slow and not each.is_offered:
+                self._complete(number, None)
 
     def close(self) -> None:
         """End all transfers, and start no more."""
@@ -225,6 +241,9 @@ class Exchange:
             return
         if request.is_arriving or request.taken_bytes:
             request.sizes.append(request.moved_bytes)
+        if len(request.sizes) > _CRAWL_ASKS and request.key in self.crawling:
+            self._slow_until[request.holder] = self._loop.time() + _SLOW_S
+            self._node.send(request.holder, AskBlob(0, request.run, "", True, is_crawling=True))  # Old nodes ignore it.
         request.ask_count += 1
         may_detour = is_overdue and not (request.origin or request.is_for_store)
         if may_detour and (gateway := self._node.gateway_to(request.holder)):
@@ -355,6 +374,9 @@ class Exchange:
 
     def _on_request(self, sender: NodeId, ask: AskBlob) -> None:
         """Another node needs a blob from here, or needs it in the store."""
+        if ask.is_crawling:
+            self._slow_until[sender] = self._loop.time() + _SLOW_S
+            return
         if (sender, ask.number) in self._busy:
             if ask.is_offered and (arriving := self._arriving(ask.key)) is not None:
                 self._node.send(sender, BlobAt(ask.number, is_pending=True, start=max(1, arriving.moved_bytes)))

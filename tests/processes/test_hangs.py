@@ -1,6 +1,7 @@
 """A process that waits for a disk is told from one that sleeps."""
 
 import os
+import signal
 import subprocess
 import sys
 
@@ -11,7 +12,7 @@ from meshflow.node.stalls import Stalls
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.member import NO_DISK
 from meshflow.system.hangs import Hangs
-from meshflow.system.process_tree import tree_of
+from meshflow.system.process_tree import is_running, tree_of
 from tests.system.real_mesh import eventually
 
 # The child of `posix_spawn` opens the pipe before it becomes a program. Its parent waits for that as for a disk.
@@ -40,6 +41,16 @@ def pids(tmp_path):
 
 def test_a_hanging_task_is_stuck_and_so_are_those_that_wait_for_a_process(pids):
     stalls = Stalls()
-    assert stalls.find(pids, {}, (), 0.0) == {}
-    assert (stalls.find(pids, {}, (), STUCK_S - 1), stalls.ailment) == ({}, "")
-    assert (stalls.find(pids, {}, (), STUCK_S), stalls.ailment) == ({HANGING: NO_DISK, WAITING: NO_DISK}, NO_DISK)
+    assert stalls.of_disk(pids, 0.0) == {}
+    assert (stalls.of_disk(pids, STUCK_S - 1), stalls.ailment) == ({}, "")
+    assert (stalls.of_disk(pids, STUCK_S), stalls.ailment) == ({HANGING: NO_DISK, WAITING: NO_DISK}, NO_DISK)
+
+
+def test_the_ailment_outlasts_a_task_that_is_killed_for_it(pids):
+    stalls = Stalls()
+    for now in (0.0, STUCK_S):
+        stalls.of_disk(pids, now)
+    os.kill(pids[HANGING], signal.SIGKILL)
+    eventually(lambda: not is_running(pids[HANGING]), "it has ended")
+    assert (stalls.of_disk({}, 30.0), stalls.ailment) == ({}, NO_DISK)
+    assert (stalls.of_disk({}, 70.0), stalls.ailment) == ({}, "")

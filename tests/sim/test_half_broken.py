@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from meshflow.protocol.events import RunClaimed
+from meshflow.protocol.member import NO_LINK, SLOW_INPUT
 from meshflow.protocol.records import Noted, State
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -194,3 +195,20 @@ def test_a_node_does_not_stand_back_for_others_that_cannot_take_its_runs():
     cluster.network.cut(workers, [login])
     cluster.run(15.0)
     assert end_of(cluster, cluster.submit(*flat(2, 0.1)), 15.0) is State.COMPLETED
+
+
+def test_values_behind_a_slow_link_are_made_again_elsewhere():
+    cluster, nodes = mesh()
+    tasks = {f"make_{number}": Program(0.1, is_large=True) for number in range(6)} | {"join": Program(0.1)}
+    dag = define("main", tasks, [(name, "join") for name in tasks if name != "join"])
+    run, cluster.world.copy_s = cluster.submit(workflow("study", [dag]), [dag]), 100.0
+    cluster.run(1.0)
+    ((attempt, fetcher),) = [(each[0], node) for node in nodes for each in cluster.status(node).running]
+    holder = next(node for node in nodes if node != fetcher)
+    made_there = starts(cluster)[holder]
+    cluster.nodes[holder].core.set_stuck({}, NO_LINK)
+    cluster.run(3.0)
+    cluster.nodes[fetcher].core.set_stuck({attempt: SLOW_INPUT})
+    assert end_of(cluster, run, 2000.0) is State.COMPLETED
+    check_all(cluster)
+    assert (starts(cluster).total(), starts(cluster)[holder]) == (7 + made_there, made_there)

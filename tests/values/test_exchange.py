@@ -302,11 +302,34 @@ def test_both_sides_see_that_a_value_for_the_store_crawls(monkeypatch: pytest.Mo
 
     async def story(holder: Node, other: Node) -> None:
         holder.exchange.offer_to_store(RUN, "a", other.id, lambda _: None)
-        assert holder.exchange.crawling == []
+        assert holder.exchange.crawling == {}
         try:
             async with asyncio.timeout(PATIENCE_S):
-                while (holder.exchange.crawling, other.exchange.crawling) != (["a"], ["a"]):
+                while not (holder.exchange.crawling and other.exchange.crawling):
                     await asyncio.sleep(0.01)
+            assert (holder.exchange.crawling, other.exchange.crawling) == ({"a": other.id}, {"a": holder.id})
+        finally:
+            is_over.set()
+
+    play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+def test_the_holder_learns_that_its_value_crawls_and_the_fetch_can_be_abandoned(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "_RETRY_S", 0.01)
+    is_over = threading.Event()
+    monkeypatch.setattr(transfer.Connection, "receive", lambda *_: is_over.wait(PATIENCE_S))
+
+    async def story(holder: Node, other: Node) -> None:
+        fetching = asyncio.create_task(other.fetched_from(holder, "a"))
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                while holder.exchange.slow_partners() != [other.id]:
+                    await asyncio.sleep(0.01)
+            other.exchange.abandon(RUN, ["a"])
+            assert await fetching is None
         finally:
             is_over.set()
 

@@ -280,6 +280,10 @@ class Dispatcher:
         record = self._records.get(member)
         return record is not None and record.status is Status.ALIVE and not record.ailment
 
+    def ailing(self, ailment: str) -> list[NodeId]:
+        """The nodes with this ailment."""
+        return [node for node, record in self._records.items() if record.ailment == ailment]
+
     def host(self, member: NodeId) -> str:
         """The host of a node; empty: it is gone."""
         return self._records[member].host if member in self._records else ""

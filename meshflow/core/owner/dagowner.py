@@ -45,6 +45,7 @@ from meshflow.core.owner.setbacks import Blames, Setbacks
 from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import order
 from meshflow.core.run.dagrun import DagRun, Step
+from meshflow.core.run.lineage import with_lost_inputs
 from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import (
@@ -62,7 +63,7 @@ from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.jobs import DagJob, GroupJob
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
 from meshflow.protocol.messages import Cancel, Completed, Finished, Output, Owned, Reports, ReportsAck, Returned, Work
 from meshflow.protocol.records import (
     Batch,
@@ -535,13 +536,27 @@ class DagOwner:
     def on_stuck(self, sender: NodeId, stuck: Sequence[tuple[Attempt, str]]) -> list[Effect]:
         """These attempts make no progress. Give up those that another host can make."""
         effects: list[Effect] = []
+        if any(cause == SLOW_INPUT and attempt.run == self.run for attempt, cause in stuck):
+            self._remake_values_of([node for node in self._dispatcher.ailing(NO_LINK) if node != sender])
         for attempt, cause in stuck:
             task = attempt.task
-            if self.active.is_current(attempt, sender) and self._setbacks.leaves(task, sender, self._candidates(task)):
+            if not self.active.is_current(attempt, sender):
+                continue
+            awaits_input = cause == SLOW_INPUT and not self.fold.is_open(task) and bool(self._candidates(task))
+            if awaits_input or self._setbacks.leaves(task, sender, self._candidates(task)):
                 effects += self._lose(task, f"it was given up, because its node {cause}", is_excused=True)
                 self._cancelled[attempt] = None
                 self.log.add(then=[Send(sender, Cancel((attempt,)))])
         return effects
+
+    def _remake_values_of(self, holders: Sequence[NodeId]) -> None:
+        """Take the needed values on these nodes for lost, if other nodes can make them."""
+        fold = self.fold
+        tasks = [task for task, value in fold.held.items() if value.holder in holders] if holders else ()
+        tasks = [task for task in tasks if any(not fold.states[each].is_final for each in fold.consumers(task))]
+        rerun = with_lost_inputs(fold, tasks)
+        if rerun and all(self._candidates(task) and not fold.losses[task] for task in rerun):
+            self._follow(self._record_entry(ValuesLost(rerun)))
 
     def _is_inherited(self, attempt: Attempt) -> bool:
         """Whether the previous owner may have started an attempt that the log lacks."""

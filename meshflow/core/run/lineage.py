@@ -1,6 +1,6 @@
 """The consequences for a dag run if large values are lost with their nodes, or must survive these."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.records import State, Value
@@ -15,6 +15,12 @@ def tasks_to_recompute(run: DagRun, task: int, missing: Collection[str]) -> tupl
     row, mapped = run.rows.get(task), run.mapped_of(task)
     if row is not None and row.holder and row.blob in missing and run.states[mapped] is State.COMPLETED:
         rerun[mapped] = None
+    return with_lost_inputs(run, rerun)
+
+
+def with_lost_inputs(run: DagRun, tasks: Iterable[int]) -> tuple[int, ...]:
+    """These tasks, which must run again, and those before them whose values no node has any more."""
+    rerun = dict.fromkeys(tasks)
     waiting = list(rerun)
     while waiting:
         for each in run.producers(waiting.pop()):

@@ -117,7 +117,11 @@ def explain_run(
         if with_output:
             misfits = dict.fromkeys(text for dag in view.dags.values() for text in dag.misfits)
             problems = () if view.state.is_final else hindered_nodes(reports)
-            sentences = (*notes.sentences(view.notes), *misfits, *(each.text for each in problems))
+            sentences = (
+                *notes.sentences(view.notes),
+                *misfits,
+                *(each.text for each in problems if each.code != "failing_node"),
+            )
             said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
             reason = replace(reason, because=(*reason.because, *said))
         return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
