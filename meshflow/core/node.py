@@ -492,7 +492,6 @@ class Node:
             effects += self._runs.node_gone(node, now)
         if (ailment := self._standing.ailment) != self.membership.me.ailment:
             effects += self._propagate(self.membership.update_self(now, ailment=ailment), now)
-            self._worker.ailment = ailment if ailment == NO_STORE else ""
             self._refresh_members()
             for member in self.membership.nodes():  # The link to the store may be cut.
                 if ailment and member.has_store and not self.membership.me.has_store:

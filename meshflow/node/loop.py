@@ -58,6 +58,7 @@ from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
+from meshflow.protocol.member import NO_STORE
 from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
@@ -235,7 +236,8 @@ class NodeLoop:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
             self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
-            stuck = self._stalls.of_link(
+            stuck = self._waiting_for_store() if self.node.membership.me.ailment == NO_STORE else {}
+            stuck |= self._stalls.of_link(
                 self._fetching, self._blobs.exchange.crawling, self._blobs.slow_host_count(), now
             )
             stuck |= self._stalls.of_disk(self._supervisor.pids, now)
@@ -246,6 +248,10 @@ class NodeLoop:
         self._sleep(now)
         if (self.node.is_drained and not self.stopped.is_set() and self._storage.is_safe) or self.node.is_cut:
             self.stopped.set()
+
+    def _waiting_for_store(self) -> dict[Attempt, str]:
+        asking = [attempt for attempt, _ in self._supervisor.store_calls]
+        return dict.fromkeys((*asking, *self._fetching, *self._stalls.saving), NO_STORE)
 
     def _sleep(self, now: float) -> None:
         """Send the collected requests to the store, and sleep until something is due or arrives."""
@@ -504,6 +510,7 @@ class NodeLoop:
         match action, arguments:
             case signals.FETCH_DATA, {"key": str(key), "size_bytes": int(size_bytes), "inbox": str(inbox)}:
                 answer = partial(self._supervisor.answer, attempt, call, None)
+                self._supervisor.store_calls[attempt, call] = None
                 self._blobs.hand_over(attempt.run, Value(b"", key, size_bytes), NodeId(inbox), answer)
                 return
             case signals.FIND_FILES, _:

@@ -212,3 +212,12 @@ def test_values_behind_a_slow_link_are_made_again_elsewhere():
     assert end_of(cluster, run, 2000.0) is State.COMPLETED
     check_all(cluster)
     assert (starts(cluster).total(), starts(cluster)[holder]) == (7 + made_there, made_there)
+
+
+def test_a_task_leaves_an_ailing_node_also_for_a_host_on_which_it_has_failed():
+    cluster, _ = mesh()
+    run = submit(cluster, 1, Program(2.0, failures=2), retries=2)
+    cluster.run(5.0)
+    last = cluster.world.executions[2]
+    cluster.nodes[last.node].life.is_hanging = True
+    assert (end_of(cluster, run, 15.0), starts(cluster).total()) == (State.COMPLETED, 4)

@@ -542,8 +542,12 @@ class DagOwner:
             task = attempt.task
             if not self.active.is_current(attempt, sender):
                 continue
-            awaits_input = cause == SLOW_INPUT and not self.fold.is_open(task) and bool(self._candidates(task))
-            if awaits_input or self._setbacks.leaves(task, sender, self._candidates(task)):
+            candidates = self._candidates(task)
+            # An ailing node does not get it again, and one whose input is made anew will get that quickly.
+            is_safe = sender in self._dispatcher.ailing(cause) if self.fold.is_open(task) else cause == SLOW_INPUT
+            if (candidates and is_safe and self._dispatcher.has_hosts) or self._setbacks.leaves(
+                task, sender, candidates
+            ):
                 effects += self._lose(task, f"it was given up, because its node {cause}", is_excused=True)
                 self._cancelled[attempt] = None
                 self.log.add(then=[Send(sender, Cancel((attempt,)))])

@@ -97,8 +97,6 @@ class Worker:
         """Whether the members are on several hosts, so that a round trip to an owner takes time."""
         self.stuck: Mapping[Attempt, str] = {}
         """The attempts that make no progress, each with the cause."""
-        self.ailment = ""
-        """A cause that may hold up any attempt."""
         self._stuck_since: dict[Attempt, float] = {}
         self._credit = Credit(settings.linger_s)
         self.bookings = Bookings(settings.slots, settings.capacity)
@@ -573,12 +571,11 @@ class Worker:
 
     def _hopeless(self, now: float) -> dict[NodeId, list[tuple[Attempt, str]]]:
         """The stuck attempts of each owner that are not worth waiting for (invariant 7)."""
-        causes = dict.fromkeys(self._held, self.ailment) if self.ailment else self.stuck
-        self._stuck_since = {each: self._stuck_since.get(each, now) for each in causes if each in self._held}
+        self._stuck_since = {each: self._stuck_since.get(each, now) for each in self.stuck if each in self._held}
         found: dict[NodeId, list[tuple[Attempt, str]]] = {}
         for attempt, since in self._stuck_since.items():
             if (held := self._held.get(attempt)) and now - since + STUCK_S >= _STUCK_SHARE * (since - held.since):
-                found.setdefault(held.owner, []).append((attempt, causes[attempt]))
+                found.setdefault(held.owner, []).append((attempt, self.stuck[attempt]))
         return found
 
     def _redirect(self, run: RunId, owner: NodeId, epoch: int) -> None:

@@ -122,6 +122,8 @@ class Supervisor:
         self._preparation = Preparation(settings.environments, loop, self._allocator, self)
         self._jobs: dict[Attempt, Assignment] = {}
         """The jobs that were started and have not finished."""
+        self.store_calls: dict[tuple[Attempt, int], None] = {}
+        """The requests of tasks that wait for the store."""
 
     @property
     def process_ids(self) -> tuple[int, ...]:
@@ -186,6 +188,7 @@ class Supervisor:
 
     def answer(self, attempt: Attempt, call: int, result: Answer, error: str = "") -> None:
         """Answer a signal or a store request of a task. An attempt that has ended needs no answer."""
+        self.store_calls.pop((attempt, call), None)
         process = self._process_of(attempt)
         if process is None:
             return
@@ -432,6 +435,7 @@ class Supervisor:
                 request = wire.decode(TaskRequest, encoded)
                 assert isinstance(request, TaskRequest), request
                 if head is not None and number == head.number:
+                    self.store_calls[head.attempt, call] = None
                     self._events.store_request(head.attempt, call, request)
             case _:
                 raise PeerError(f"a {type(frame).__name__} at the wrong time")
