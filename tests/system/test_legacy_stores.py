@@ -121,3 +121,13 @@ def test_store_of_format_8_is_fully_readable(make_mesh: MakeMesh) -> None:
     if (sys.version_info[:2], platform.machine()) == ((3, 11), "x86_64"):  # Those of its lock.
         again = failed.retry(same_code=True)
         assert (finish(again), again.result(), "dark" in printed(again)) == (State.COMPLETED, [-1, 1, 3], False)
+
+
+def test_store_of_format_9_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """Its map has a known length and `resumes`, and the task after it lacked the file `lamp`."""
+    mesh = mesh_with(make_mesh, "ff30289")
+    failed = mesh.client().run()
+    assert printed(failed) == ["doubling"] * 3
+
+    mesh.write("lamp", "on")
+    check_retry(failed.retry(same_code=True))
