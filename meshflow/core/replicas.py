@@ -8,7 +8,7 @@ Invariants:
 
 from collections.abc import Sequence
 
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import NO_STORE, Member, Status
 from meshflow.protocol.replicas import Replica, ReplicaState
 from meshflow.protocol.structs import Struct, replace
 
@@ -90,6 +90,18 @@ def is_only_starved(me: str, replicas: Sequence[Replica], offers: Sequence[Candi
         and len(others) > 1
         and all(each.id in well and each.state in _WHOLE for each in others)
     )
+
+
+def is_shut_off(me: str, replicas: Sequence[Replica], members: Sequence[Member]) -> bool:
+    """Whether the servers of the other voters answer `me`, but none of their nodes is in touch and gets answers of the
+    store. Behind a firewall, a primary keeps its place by the heartbeats that it sends."""
+    served = [
+        each.replica.replica
+        for each in members
+        if each.replica and each.status is Status.ALIVE and each.ailment != NO_STORE
+    ]
+    others = [each for each in replicas if each.has_vote and each.id != me]
+    return len(others) > 1 and all(each.state is not ReplicaState.SILENT and each.id not in served for each in others)
 
 
 def may_leave(me: str, replicas: Sequence[Replica], members: Sequence[Member], store: str) -> bool:

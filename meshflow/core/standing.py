@@ -28,8 +28,8 @@ STARVED_SHARE = 0.4
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
 
-_RECOVERY_S = 15.0
-"""Within this time, all nodes find a store that is back."""
+_RECOVERY_S = 6.0
+"""Within this time, the other nodes find a store that is back, and say so."""
 
 _STORE_IDLE_S = 3.0
 """Within this time, every node asks its store something."""

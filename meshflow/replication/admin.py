@@ -111,9 +111,9 @@ class Admin:
         config |= {"members": members, "version": config["version"] + 1}
         self._command("replSetReconfig", config, force=force, maxTimeMS=_COMMAND_MS)
 
-    def step_down(self) -> None:
-        """Let another member become primary."""
-        self._command("replSetStepDown", 10, secondaryCatchUpPeriodSecs=3)
+    def step_down(self, *, force: bool = False) -> None:
+        """Let another member become primary. `force`: also if none has the last writes, which nobody was promised."""
+        self._command("replSetStepDown", 10, secondaryCatchUpPeriodSecs=1 if force else 3, force=force)
 
     def reload_certificates(self) -> None:
         """Use the present files for new connections."""

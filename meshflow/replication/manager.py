@@ -6,10 +6,12 @@ Invariants:
 1. The server of an empty folder starts only after the primary has admitted its id. So it never votes in the place of
    a replica whose data are lost.
 2. A replica is given up only while another one is primary.
-3. A primary makes room for another if its disk hangs, it is starved, or it misses a host that another replica reaches.
+3. A primary makes room for another if its disk hangs, if it is starved or shut off by a firewall, or if it misses a
+   host that another replica reaches.
 """
 
 import logging
+import math
 import socket
 import threading
 import time
@@ -52,6 +54,9 @@ _COMPARE_S = 2.0
 """While a replica is silent, the primary asks this often whether another one hears it. It steps down at the second yes,
 because a server that starts reaches one before the other."""
 
+_SHUT_OFF_ROUNDS, _YIELD_S = 5, 120.0
+"""A primary that seems shut off for so many rounds steps down, but not again soon: no other one may be better off."""
+
 _SHARED = "another host seems to use its state folder; give it one of its own with MESHFLOW_STATE_DIR"
 
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -92,6 +97,7 @@ class ReplicaManager:
         self._restart_at: float | None = None
         self._silent_since: dict[str, float] = {}
         self._compare_at, self._was_bypassed = 0.0, False
+        self._shut_off_count, self._yielded_at = 0, -math.inf
         self.disk = DiskWatch(self._folder.lock_file, lambda: self._folder.lock is not None, self._abandon)
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="meshflow-replica", daemon=True)
@@ -296,9 +302,18 @@ class ReplicaManager:
             or self._is_bypassed(view, now)
         ):
             self._admin.step_down()
+        elif self._is_shut_off(view, me, now):
+            self._admin.step_down(force=True)
         elif changed := rules.next_step(view.replicas, offers):
             self._admin.change(view, changed)
             _LOG.info("the replicas of the store are now at %s", ", ".join(map(_describe, changed)))
+
+    def _is_shut_off(self, view: SetView, me: str, now: Situation) -> bool:
+        self._shut_off_count = self._shut_off_count + 1 if rules.is_shut_off(me, view.replicas, now.members) else 0
+        if self._shut_off_count < _SHUT_OFF_ROUNDS or time.monotonic() < self._yielded_at + _YIELD_S:
+            return False
+        self._shut_off_count, self._yielded_at = 0, time.monotonic()
+        return True
 
     def _is_bypassed(self, own: SetView, now: Situation) -> bool:
         """Whether the link to a host is cut, and the replica that would follow this primary has one."""

@@ -70,5 +70,6 @@ def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     is_store_down = all(each.ailment for each in living)  # That is a problem of its own.
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
-            text = f"node {each.name} on {each.host} {each.ailment}, so others get its work"
+            lately = "" if each.ailment == NO_STORE else " (now, or a few minutes ago)"
+            text = f"node {each.name} on {each.host} {each.ailment}{lately}, so others get its work"
             yield Hindered(each.name, "ailing_node", text, f"look at {AILMENTS.get(each.ailment, 'its log')}")

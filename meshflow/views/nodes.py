@@ -142,7 +142,9 @@ def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
     if not clocks or clocks[-1][0] - clocks[0][0] <= _MAX_SKEW_S:
         return outdated
     (slow_at, slow), (fast_at, fast) = clocks[0], clocks[-1]
-    text = f"the clock of node {fast} is {fast_at - slow_at:.0f} s ahead of node {slow}; times and schedules are wrong"
+    middle_at = clocks[(len(clocks) - 1) // 2][0]
+    odd, way, usual = (slow, "behind", fast) if middle_at - slow_at > fast_at - middle_at else (fast, "ahead of", slow)
+    text = f"the clock of node {odd} is {fast_at - slow_at:.0f} s {way} node {usual}; times and schedules are wrong"
     return [*outdated, Problem("clocks_differ", text, "set the clocks, for example by NTP")]
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.core import replicas as rules
 from meshflow.core.replicas import Candidate
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import NO_STORE, Member, Status
 from meshflow.protocol.replicas import Replica, ReplicaOffer, ReplicaState
 from meshflow.protocol.structs import replace
 
@@ -160,3 +160,18 @@ def test_a_majority_notices_that_a_host_which_was_cut_off_has_taken_its_votes():
 def test_a_starved_primary_makes_room_only_for_a_majority_that_is_well(starved, replicas, steps_down):
     offered = [offer(name, is_starved=name in starved) for name in "abc"]
     assert rules.is_only_starved("a", replicas, offered) is steps_down
+
+
+@pytest.mark.parametrize(
+    ("nodes", "replicas", "is_shut_off"),
+    [
+        ({}, THREE, True),
+        ({"b": {"status": Status.SUSPECT}, "c": {"ailment": NO_STORE}}, THREE, True),
+        ({"b": {}}, THREE, False),
+        ({}, [*THREE[:2], replica("c", SILENT)], False),
+        ({}, THREE[:2], False),
+    ],
+)
+def test_a_primary_is_shut_off_if_the_other_hosts_are_up_and_it_serves_none(nodes, replicas, is_shut_off):
+    members = [Member(name, name, replica=ReplicaOffer(name, 1), **more) for name, more in {"a": {}, **nodes}.items()]
+    assert rules.is_shut_off("a", replicas, members) is is_shut_off

@@ -42,3 +42,25 @@ def test_a_primary_with_a_cut_link_or_a_hanging_disk_is_replaced(lab: Lab) -> No
         apart, third = (each for each in lab.hosts.values() if each is not first)
         first.drop("input", peer=apart.ip)
         assert await_primary(third, "cannot reach that on", unless=first.name) == third.name
+
+
+TRACKING = """
+add table inet desktop
+add chain inet desktop input { type filter hook input priority 0; }
+add rule inet desktop input ct direction reply accept
+"""
+FIREWALL = 'add rule inet desktop input iifname "e0" meta l4proto tcp drop\n'
+
+
+def test_a_primary_behind_a_firewall_is_replaced(lab: Lab) -> None:
+    with LabMesh(lab) as mesh:
+        for name in ("lab1", "lab2", "lab3"):
+            mesh.add_node(lab.add_host(name))
+            lab.hosts[name].run("nft", "-f", "-", text=TRACKING)
+        mesh.start()
+        meshflow(lab.hosts["lab1"], "store", "replicate")
+        first = lab.hosts[await_primary(lab.hosts["lab1"], "any one host may be lost")]
+        well = next(each for each in lab.hosts.values() if each is not first)
+        first.run("nft", "-f", "-", text=FIREWALL)
+        await_primary(well, "", unless=first.name)
+        assert "The value is: 5" in meshflow(well, "submit", "simple", "--follow")

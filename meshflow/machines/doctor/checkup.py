@@ -34,6 +34,7 @@ from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target, from_line, to_line
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.replicas import ReplicaState
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
@@ -231,6 +232,14 @@ class Checkup:
             found.append(
                 Finding("no_replica", f"host {host} keeps no replica: {cause}", fix or "see the log of its node")
             )
+        known = {member.host for member in self._members.values()}
+        if (
+            replication
+            and replication.fix
+            and any(each.state is ReplicaState.SILENT and each.host not in known for each in replication.replicas)
+            and not found
+        ):
+            found.append(Finding("no_replica", replication.text, replication.fix))
         return found
 
     def _hindrances(self, sites: Sequence[Site]) -> list[Finding]:
