@@ -123,7 +123,7 @@ class ContainerTask(CommandStep):
         image = self._image or self.flow_image
         if image is None:
             raise WorkflowError(f"task {self.name!r} names no image, and neither does its flow; give it image=")
-        runtime = find_runtime(self._runtime)
+        runtime = find_runtime(self._runtime, image)
         linked = [Mount(each, each) for each in self._linked_folders(staged)]
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:

@@ -29,6 +29,7 @@ from meshflow.containers.runtimes import (
     DOCKER_INFO_COMMAND,
     Runtime,
     inspect_command,
+    is_path,
     list_command,
     remove_command,
     run_command,
@@ -77,14 +78,15 @@ _CGROUP_V2 = Path("/sys/fs/cgroup/cgroup.controllers")
 """This file exists if the kernel has control groups of the second version."""
 
 
-def find_runtime(wanted: str | None) -> Runtime:
-    """The container runtime of this node: the requested one, or the first available. Also removes containers of tasks
-    that were killed together with the processes that would have removed them.
+def find_runtime(wanted: str | None, image: str = "") -> Runtime:
+    """The container runtime of this node: the requested one, or the first available that can run the image. Also
+    removes containers of tasks that were killed together with the processes that would have removed them.
 
     Raises:
         WorkflowError: there is none. A task for a container never runs without one.
     """
     names = [each.value for each in Runtime]
+    wanted = Runtime.APPTAINER.value if wanted is None and is_path(image) else wanted
     if wanted is not None and wanted not in names:
         raise WorkflowError(f"unknown container runtime {wanted!r}, expected one of: {', '.join(names)}")
     for name in names if wanted is None else [wanted]:

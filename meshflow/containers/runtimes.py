@@ -62,6 +62,11 @@ DOCKER_INFO_COMMAND = (
 them, and `root` if it runs without root's rights."""
 
 
+def is_path(image: str) -> bool:
+    """Whether an image is a file or a folder, which only apptainer can run."""
+    return image.startswith(("/", "./", "../")) or image.endswith(".sif")
+
+
 def run_command(runtime: Runtime, spec: ContainerSpec, name: str) -> Invocation:
     """The command that runs `spec` in the foreground, in a container with the name `name`. apptainer does not use the
     name."""
@@ -157,5 +162,5 @@ def _apptainer_command(spec: ContainerSpec) -> Invocation:
 def _image_for_apptainer(image: str) -> str:
     """The name of an image for apptainer. Names for podman and docker need a scheme; files and names with a scheme do
     not."""
-    is_complete = "://" in image or image.startswith(("/", "./", "../")) or image.endswith(".sif")
+    is_complete = "://" in image or is_path(image)
     return image if is_complete else f"docker://{image}"

@@ -219,10 +219,11 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
     """Why a task waits that is ready."""
     reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
-    if reason.code == "starting" and task.reason:  # It avoids the node of its last attempt.
-        other = of_needs(task.queue, task.needs, subject, [n for n in nodes if n.name != task.node], task.queued_at)
-        if other.code in ("slots_busy", "resource_busy"):
-            return replace(other, text=f"{other.text}; it avoids {task.node}, where its last attempt has failed")
+    others = [node for node in nodes if node.name != task.node and task.queue in node.queues] if task.reason else ()
+    if reason.code == "starting" and any(node.busy_slots >= node.slots for node in others):
+        summary = task.reason.partition("\n")[0]
+        text = f"waits for a slot on another host, after its attempt on {task.node}: {summary}"
+        return Reason("slots_busy", subject, text, task.queued_at)
     if not task.at_most_once or DURATION in amounts_of(task.needs):
         return reason
     permanent = [node._replace(pools=()) for node in nodes if not node.is_guest]

@@ -84,7 +84,7 @@ class Session:
             *(Mount(each, each) for each in self.linked),
         )
         spec = ContainerSpec(image, program, mounts, self.env, os.geteuid(), os.getegid())
-        return run_container(find_runtime(runtime), spec, stdout, stderr, stop=stop)
+        return run_container(find_runtime(runtime, image), spec, stdout, stderr, stop=stop)
 
     def _arguments(self, map_path: Callable[[Path], str]) -> tuple[str, ...]:
         paths = (self.notebook, self.output, self.workspace, self.values)

@@ -68,8 +68,10 @@ def hindered(statuses: Sequence[NodeStatus]) -> list[Hindered]:
 def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     living = [each for each in members if each.status <= Status.SUSPECT]
     is_store_down = all(each.ailment for each in living)  # That is a problem of its own.
+    is_common = 2 * sum(bool(each.ailment) for each in living) > len(living)
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
             lately = "" if each.ailment == NO_STORE else " (now, or a few minutes ago)"
-            text = f"node {each.name} on {each.host} {each.ailment}{lately}, so others get its work"
+            outcome = ", like most nodes" if is_common else ", so others get its work"
+            text = f"node {each.name} on {each.host} {each.ailment}{lately}{outcome}"
             yield Hindered(each.name, "ailing_node", text, f"look at {AILMENTS.get(each.ailment, 'its log')}")

@@ -36,6 +36,12 @@ def waiting(**fields: object) -> TaskView:
         ),
         (waiting(), [BUSY], "slots_busy", "all 2 for queue 'task' are busy with fit on lab1, scan on lab1"),
         (waiting(), [BUSY, IDLE], "starting", "is about to start"),
+        (
+            waiting(node="lab2", reason="OSError: full\ntrace"),
+            [BUSY, IDLE._replace(name="lab2")],
+            "slots_busy",
+            "waits for a slot on another host, after its attempt on lab2: OSError: full",
+        ),
         (waiting(reason="RuntimeError: cold\ntrace", next_at=1060.0), [], "retry_backoff", "after: RuntimeError: cold"),
         (waiting(state=State.RUNNING, node="lab2"), [], "running", "runs on lab2"),
         (waiting(state=State.COMPLETED), [], "completed", "has completed"),

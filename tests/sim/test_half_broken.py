@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from meshflow.protocol.events import RunClaimed
-from meshflow.protocol.member import NO_LINK, SLOW_INPUT
+from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT
 from meshflow.protocol.records import Noted, State
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -221,3 +221,12 @@ def test_a_task_leaves_an_ailing_node_also_for_a_host_on_which_it_has_failed():
     last = cluster.world.executions[2]
     cluster.nodes[last.node].life.is_hanging = True
     assert (end_of(cluster, run, 15.0), starts(cluster).total()) == (State.COMPLETED, 4)
+
+
+def test_nodes_go_on_working_if_most_of_them_ail():
+    cluster, nodes = mesh()
+    for node in nodes[:2]:
+        cluster.nodes[node].core.set_stuck({}, NO_DISK)
+    cluster.run(3.0)
+    assert end_of(cluster, submit(cluster, 6, Program(1.0))) is State.COMPLETED
+    assert starts(cluster) == dict.fromkeys(nodes, 2)

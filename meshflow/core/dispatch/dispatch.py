@@ -15,7 +15,8 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
-6. An ailing node gets only jobs of queues that no other node serves.
+6. An ailing node gets only jobs of queues that no other node serves. If most nodes ail, the cause is a common one,
+   and they are treated alike.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -114,8 +115,6 @@ def _with_permanent_queues(member: Member) -> Member:
 
 
 def _sparing_ailing(members: Sequence[Member]) -> Sequence[Member]:
-    if not any(member.ailment for member in members):
-        return members
     served = {queue: None for each in members if not (each.ailment or each.is_draining) for queue in each.queues}
     return [
         replace(each, queues=tuple([queue for queue in each.queues if queue not in served])) if each.ailment else each
@@ -188,6 +187,7 @@ class Dispatcher:
         self._builds: dict[NodeId, int] = {}
         self._members: Sequence[Member] = ()
         self._records: dict[NodeId, Member] = {}
+        self._has_common_ailment = False
         self._restricted = self.with_needs.grades
         self._serving: dict[str, list[NodeId]] = {}
         """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
@@ -229,7 +229,10 @@ class Dispatcher:
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
         self.expects_guests = bool(guests) or any(member.pools for member in members)
-        members = _sparing_ailing(members)
+        ailing_count = sum(bool(member.ailment) for member in members)
+        self._has_common_ailment = 2 * ailing_count > len(members)
+        if ailing_count and not self._has_common_ailment:
+            members = _sparing_ailing(members)
         if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
         for name, grades in self._restricted.items():
@@ -276,9 +279,9 @@ class Dispatcher:
         return self._records[member].name if member in self._records else member
 
     def is_well(self, member: NodeId) -> bool:
-        """Whether a node is alive, and has no ailment."""
+        """Whether a node is alive and has no ailment, and there is no common one (invariant 6)."""
         record = self._records.get(member)
-        return record is not None and record.status is Status.ALIVE and not record.ailment
+        return record is not None and record.status is Status.ALIVE and not (record.ailment or self._has_common_ailment)
 
     def ailing(self, ailment: str) -> list[NodeId]:
         """The nodes with this ailment."""
