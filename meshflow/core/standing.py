@@ -17,6 +17,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
 from meshflow.protocol.member import NO_STORE, Member
+from meshflow.protocol.requests import Reach
 
 MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
 
@@ -97,12 +98,17 @@ class Standing:
         """What this node has found wrong with others, and with its own speed."""
         members, reach = self._membership.members, self._membership.reach(now)
         found = [Hindrance("deaf", member.name, member.address) for member in self._membership.deaf(now)]
+        if len(found) > 1 and reach <= Reach.ALONE:
+            found = [Hindrance("mute", self._membership.me.name, "")]
         found += [
             Hindrance("cut_off", each.name, each.address) for each in self._registry.strays() if each.reach <= reach
         ]
         detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
         detours = [pair for pair in detours if not members[pair[0]].is_keeper]
-        found += [Hindrance("cut_link", members[peer].name, members[helper].name) for peer, helper in detours]
+        found += [
+            Hindrance("cut_link", members[peer].name, members[helper].name.removesuffix("-redis"))
+            for peer, helper in detours
+        ]
         if (share := self._membership.stopped_share(now)) >= STARVED_SHARE:
             found.append(Hindrance("starved", self._membership.me.name, f"{share:.0%}"))
         return (*found, *self._runs.blames.current(now))

@@ -15,6 +15,11 @@ _KINDS = {
         "{node} could not run for {detail} of the last seconds",
         "look at the load and the free memory of that host",
     ),
+    "mute": (
+        "node_cut_off",
+        "{node} gets messages, but its own reach no other node",
+        "let that host connect to the others",
+    ),
     "deaf": (
         "deaf_node",
         "{node} sends messages, but those of {others} do not reach it at {detail} in time, so it gets no work",

@@ -230,3 +230,22 @@ def test_nodes_go_on_working_if_most_of_them_ail():
     cluster.run(3.0)
     assert end_of(cluster, submit(cluster, 6, Program(1.0))) is State.COMPLETED
     assert starts(cluster) == dict.fromkeys(nodes, 2)
+
+
+def test_an_ailing_node_gets_the_task_that_fits_no_other():
+    cluster, _ = mesh(2)
+    wide = cluster.add_node(slots=4)
+    cluster.nodes[wide].core.set_stuck({}, NO_DISK)
+    cluster.run(3.0)
+    submit(cluster, 6, Program(), needs="cpus=2")
+    assert end_of(cluster, submit(cluster, 1, Program(), needs="cpus=4"), 5.0) is State.COMPLETED
+    assert starts(cluster)[wide] == 1
+
+
+def test_a_mute_node_does_not_blame_the_others():
+    cluster, nodes = mesh()
+    cluster.network.cut(nodes[2:], nodes)
+    cluster.run(50.0)
+    assert problems(cluster, nodes[2:]) == [
+        ("node_cut_off", "node n3 on host3 gets messages, but its own reach no other node")
+    ]

@@ -15,8 +15,8 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
-6. An ailing node gets only jobs of queues that no other node serves. If most nodes ail, the cause is a common one,
-   and they are treated alike.
+6. An ailing node gets only jobs that no other node can take. If most nodes ail, the cause is a common one, and
+   they are treated alike.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -231,13 +231,14 @@ class Dispatcher:
         self.expects_guests = bool(guests) or any(member.pools for member in members)
         ailing_count = sum(bool(member.ailment) for member in members)
         self._has_common_ailment = 2 * ailing_count > len(members)
-        if ailing_count and not self._has_common_ailment:
-            members = _sparing_ailing(members)
+        if self._has_common_ailment:
+            members = [replace(member, ailment="") for member in members]
         if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
+        given, members = members, _sparing_ailing(members) if ailing_count else members
         for name, grades in self._restricted.items():
             members = _with_restricted_queue(members, name, grades)
-        self.with_needs.set_members(members)
+        self.with_needs.set_members([old if old.ailment else new for old, new in zip(given, members, strict=True)])
         before = self._queues
         self._queues = {member.id: () if member.is_draining else member.queues for member in members}
         self._slots = {member.id: member.slots for member in members}

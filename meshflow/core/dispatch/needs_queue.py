@@ -176,6 +176,7 @@ class NeedsQueue:
         """The nodes that may get a job with these needs."""
         amounts, plain = amounts_of(needs), unrestricted(queue)
         found = [each for each in self._nodes.values() if plain in each.queues and not lacking(amounts, total_of(each))]
+        found = [each for each in found if not each.ailment] or found
         return best_of(found, self.grades[queue]) if queue in self.grades else found
 
     def _match(self, line: _Line) -> None:

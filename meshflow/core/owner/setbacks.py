@@ -33,7 +33,7 @@ _BLAME_S = 300.0
 _REFUSALS = (
     *("No such file or directory", "Permission denied", "No space left on device", "Disk quota exceeded"),
     *("Read-only file system", "Input/output error", "Stale file handle", "Transport endpoint is not connected"),
-    *("Network is unreachable", "Illegal instruction", "SIGILL", ": not found", "command not found"),
+    *("Network is unreachable", "Illegal instruction", "SIGILL", ": not found", "command not found", "exit status 127"),
     *("FileNotFoundError", "PermissionError", "VolumeFailed", "no file on volume", "there is no file"),
 )
 """What the operating system or a volume says if a host lacks something that others may have."""
