@@ -65,7 +65,7 @@ class Stub:
         self.clock = clock
         self.notes: list[str] = []
         self.late_s = 0.0
-        self.me, self.membership = member(ME), self
+        self.me, self.membership, self.members = member(ME), self, {}
         self.is_drained = self.is_cut = False
         self.wall = WallClock()
         self.backlog = Backlog()
@@ -92,7 +92,7 @@ class Stub:
     def nothing(self, *arguments: object) -> list[Any]:
         return []
 
-    start = drain = leave = perform = nothing
+    start = drain = leave = perform = set_stuck = nothing
 
     def close(self, *arguments: object) -> None:
         for descriptor in (self.inbox, self._outbox):
