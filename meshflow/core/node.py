@@ -490,7 +490,7 @@ class Node:
             self._jobs_at = now
             self._refresh_members()
             effects += self._runs.node_gone(node, now)
-        if (ailment := self._standing.ailment) != self.membership.me.ailment:
+        if (ailment := self._standing.ailment(now)) != self.membership.me.ailment:
             effects += self._propagate(self.membership.update_self(now, ailment=ailment), now)
             self._refresh_members()
             for member in self.membership.nodes():  # The link to the store may be cut.

@@ -8,7 +8,7 @@ Invariants:
 
 from collections.abc import Sequence
 
-from meshflow.protocol.member import NO_STORE, Member, Status
+from meshflow.protocol.member import NO_STORE, STARVED, Member, Status
 from meshflow.protocol.replicas import Replica, ReplicaState
 from meshflow.protocol.structs import Struct, replace
 
@@ -38,7 +38,7 @@ def candidates(members: Sequence[Member], store: str) -> list[Candidate]:
     for member in members:
         if (offer := member.replica) is not None and member.store == store:
             address = f"{_host_of(member.address.removeprefix('tcp://'))}:{offer.port}"
-            more = (member.host, member.is_draining, offer.is_leaving, offer.admitted, offer.is_starved)
+            more = (member.host, member.is_draining, offer.is_leaving, offer.admitted, member.ailment == STARVED)
             found[offer.replica] = Candidate(offer.replica, address, *more)
     return list(found.values())
 

@@ -1,8 +1,8 @@
 """How a node judges itself: whether it is well, and whether it is the one that is cut off.
 
 Invariants:
-1. A node whose store, disk or link fails it says so in its record (`Member.ailment`). It then gets only
-   the work that no other node can do.
+1. A node whose store, disk, link or CPU fails it says so in its record (`Member.ailment`). It then gets only the work
+   that no other node can do.
 2. While it stands back (`owner/pulses.py`), the members that it has declared dead for their silence stay members for
    its runs. Their next owner would otherwise find the attempts on those nodes lost. If no other node takes the runs,
    this ends after `_PATIENCE` answers of the store.
@@ -16,15 +16,12 @@ from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
-from meshflow.protocol.member import NO_STORE, Member
+from meshflow.protocol.member import NO_STORE, STARVED, Member
 from meshflow.protocol.requests import Reach
 
 MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
 
 _PATIENCE = 12
-
-STARVED_SHARE = 0.4
-"""A node is *starved* if it has not been able to run for this part of the recent time."""
 
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
@@ -53,10 +50,13 @@ class Standing:
         """The nodes, as the runs of this one see them."""
         return [*self._membership.nodes(), *(member for member, _ in self._spared.values())]
 
-    @property
-    def ailment(self) -> str:
-        """As in `Member`."""
-        return self.host_ailment or (NO_STORE if self._missed_count >= _STORE_STEPS else "")
+    def ailment(self, now: float) -> str:
+        """As in `Member`. Nodes of one host share their lack of CPU time, so it only counts among several hosts."""
+        if self.host_ailment:
+            return self.host_ailment
+        if self._runs.dispatcher.has_hosts and self._membership.is_starved(now):
+            return STARVED
+        return NO_STORE if self._missed_count >= _STORE_STEPS else ""
 
     def store_answered(self, now: float) -> None:
         """The store has answered something."""
@@ -95,7 +95,7 @@ class Standing:
         return self._store_due_at
 
     def hindrances(self, now: float) -> tuple[Hindrance, ...]:
-        """What this node has found wrong with others, and with its own speed."""
+        """What this node has found wrong with others."""
         members, reach = self._membership.members, self._membership.reach(now)
         found = [Hindrance("deaf", member.name, member.address) for member in self._membership.deaf(now)]
         if len(found) > 1 and reach <= Reach.ALONE:
@@ -109,6 +109,4 @@ class Standing:
             Hindrance("cut_link", members[peer].name, members[helper].name.removesuffix("-redis"))
             for peer, helper in detours
         ]
-        if (share := self._membership.stopped_share(now)) >= STARVED_SHARE:
-            found.append(Hindrance("starved", self._membership.me.name, f"{share:.0%}"))
         return (*found, *self._runs.blames.current(now))

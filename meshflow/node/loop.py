@@ -140,6 +140,8 @@ class NodeLoop:
         self._cache = ResultCache(self._storage, self._supervisor)
         self._inspectors = Inspectors(self._send_now)
         self._timer = Timer(loop, self._on_timer)
+        self._cpu_s = 0.0
+        """The CPU time of this process when the loop was last late."""
         self._is_turn_due, self._is_closing, self._poll_at = False, False, 0.0
         self._is_closed = False
         """Whether the loop is closed. Turns that were scheduled before have no effect."""
@@ -265,7 +267,8 @@ class NodeLoop:
         self._read_messages()
         now = self._now()
         if late_s > LATE_S:
-            self.node.membership.loop_was_late(late_s, now)
+            cpu_before_s, self._cpu_s = self._cpu_s, time.process_time()
+            self.node.membership.loop_was_late(late_s, now, self._cpu_s - cpu_before_s)
         self.transport.tick(now)
         self._turn()
 

@@ -7,7 +7,6 @@ Invariants:
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,7 +14,6 @@ from typing import TYPE_CHECKING
 
 from meshflow.core import replicas as rules
 from meshflow.core.node import Node
-from meshflow.core.standing import STARVED_SHARE
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.network.address import Address
 from meshflow.network.key_ring import KeyRing
@@ -176,8 +174,7 @@ class StoreLocator:
             return
         from meshflow.replication.manager import ReplicaManager, Situation
 
-        is_starved = node.membership.stopped_share(time.monotonic()) >= STARVED_SHARE
-        situation = Situation(self._location, members, self._ring.keys, self._is_failing, self._is_leaving, is_starved)
+        situation = Situation(self._location, members, self._ring.keys, self._is_failing, self._is_leaving)
         if self._manager is None:
             place = Address(self._options.bind, self._options.replica_port)
             self._manager = ReplicaManager(

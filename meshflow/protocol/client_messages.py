@@ -84,7 +84,7 @@ class Hindrance(NamedTuple):
     """Something that a node has found wrong with another one, or with itself."""
 
     code: str
-    """`deaf`, `mute`, `cut_off`, `cut_link`, `starved` or `failing` (`views/hindrances.py`)."""
+    """`deaf`, `mute`, `cut_off`, `cut_link` or `failing` (`views/hindrances.py`)."""
     node: str
     """The name of that node."""
     detail: str

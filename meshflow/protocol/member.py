@@ -16,7 +16,13 @@ MAX_FURTHER_HOSTS = 7
 NO_STORE = "gets no answer from the store"
 NO_DISK = "waits for a disk that does not answer"
 NO_LINK = "has a link on which large values crawl"
-AILMENTS = {NO_STORE: "its way to the store", NO_DISK: "its disks and mounts", NO_LINK: "its network"}
+STARVED = "is often stopped, for lack of CPU time or memory"
+AILMENTS = {
+    NO_STORE: "its way to the store",
+    NO_DISK: "its disks and mounts",
+    NO_LINK: "its network",
+    STARVED: "the load and the free memory of its host",
+}
 """The ailments of members, each with the place of its cause."""
 
 SLOW_INPUT = "gets its input too slowly"

@@ -28,8 +28,6 @@ class ReplicaOffer(Struct, tag=142):
     """At the primary: the ids of all replicas of the set."""
     is_leaving: bool = False
     """Whether its node has drained, and only waits until the others can do without the replica."""
-    is_starved: bool = False
-    """Whether its host often cannot run the node."""
 
 
 class Replica(Struct, tag=143):

@@ -70,7 +70,6 @@ class Situation(NamedTuple):
     keys: tuple[MeshKey, ...]
     is_store_failing: bool = False
     is_leaving: bool = False
-    is_starved: bool = False
 
 
 class ReplicaManager:
@@ -206,7 +205,7 @@ class ReplicaManager:
     def _offer(self, identity: Identity, now: Situation) -> None:
         is_primary = any(each.id == identity.id and each.state is ReplicaState.PRIMARY for each in self.replicas)
         admitted = tuple(each.id for each in self.replicas) if is_primary else ()
-        self.offer = ReplicaOffer(identity.id, identity.port, admitted, now.is_leaving, now.is_starved)
+        self.offer = ReplicaOffer(identity.id, identity.port, admitted, now.is_leaving)
 
     # --- the server ---
 

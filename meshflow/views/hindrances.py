@@ -5,16 +5,11 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.findings import listed
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, Member, Status
+from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, STARVED, Member, Status
 from meshflow.protocol.structs import Struct
 
 _KINDS = {
     "failing": ("failing_node", "{node} {detail}", "mend that host, or: meshflow stop {name}"),
-    "starved": (
-        "starved_node",
-        "{node} could not run for {detail} of the last seconds",
-        "look at the load and the free memory of that host",
-    ),
     "mute": (
         "node_cut_off",
         "{node} gets messages, but its own reach no other node",
@@ -57,7 +52,7 @@ def hindered(statuses: Sequence[NodeStatus]) -> list[Hindered]:
         for kind, name, detail in status.hindrances:
             witnesses.get(kind, {}).setdefault(name, {})[status.member.name] = detail.removeprefix("tcp://")
     found = [*_ailing([*members.values()])]
-    explained = {name for name, each in members.items() if each.ailment == NO_LINK}
+    explained = {name for name, each in members.items() if each.ailment in (NO_LINK, STARVED)}
     for kind, (code, text, fix) in _KINDS.items():
         for name, details in sorted(witnesses[kind].items(), key=lambda each: (-len(each[1]), each[0])):
             if kind != "failing" and (name in explained or details.keys() <= explained):
@@ -76,7 +71,7 @@ def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     is_common = 2 * sum(bool(each.ailment) for each in living) > len(living)
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
-            lately = "" if each.ailment == NO_STORE else " (now, or a few minutes ago)"
+            lately = "" if each.ailment in (NO_STORE, STARVED) else " (now, or a few minutes ago)"
             outcome = ", like most nodes" if is_common else ", so others get its work"
             text = f"node {each.name} on {each.host} {each.ailment}{lately}{outcome}"
             yield Hindered(each.name, "ailing_node", text, f"look at {AILMENTS.get(each.ailment, 'its log')}")

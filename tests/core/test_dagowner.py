@@ -303,6 +303,7 @@ def test_attempt_unknown_to_its_node_is_requeued() -> None:
         Send(ANN, Cancel((attempt(0),), are_lost=True)),
         requeued("a", 1, why),
     ]
+    assert driven.queued() == [], "another owner may have taken the attempt, which only the log shows"
     assert lost(0, 1, why) in driven.write().entries
     assert driven.queued() == [0]
 

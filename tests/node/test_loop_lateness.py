@@ -85,7 +85,7 @@ class Stub:
             self._due_at = now + DUE_S
         return []
 
-    def loop_was_late(self, seconds: float, now: float) -> None:
+    def loop_was_late(self, seconds: float, now: float, worked_s: float) -> None:
         self.notes.append("late")
         self.late_s = seconds
 

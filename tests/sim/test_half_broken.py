@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from meshflow.protocol.events import RunClaimed
-from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT
+from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED
 from meshflow.protocol.records import Noted, State
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -183,9 +183,19 @@ def test_a_node_that_is_stopped_again_and_again_is_named_but_not_one_that_has_sl
     cluster.run(0.5)
     assert problems(cluster, nodes) == []
     for _ in range(20):
-        stop(nodes[2], 1.0)
-    ((code, text),) = problems(cluster, nodes)
-    assert (code, text.startswith("node n3 on host3 could not run for")) == ("starved_node", True)
+        stop(nodes[2], 0.5)
+    ((code, text),) = problems(cluster, nodes[:2])
+    assert (code, text.startswith(f"node n3 on host3 {STARVED}")) == ("ailing_node", True)
+    cluster.run(12.0)
+    assert problems(cluster, nodes) == []
+
+
+def test_a_node_that_is_late_by_its_own_work_is_not_starved():
+    cluster, nodes = mesh()
+    for _ in range(20):
+        cluster.nodes[nodes[2]].core.membership.loop_was_late(0.4, cluster.now, worked_s=0.4)
+        cluster.run(0.5)
+    assert problems(cluster, nodes) == []
 
 
 def test_a_node_does_not_stand_back_for_others_that_cannot_take_its_runs():

@@ -56,7 +56,8 @@ that double up to this value."""
 
 _MAX_REFUSED = 100
 
-_MIN_STOPS, _MAX_STOPS, _RECENT_S = 6, 150, 15.0
+_MIN_STOPS, _MAX_STOPS, _LOST_S, _RECENT_S = 4, 100, 2.0, 10.0
+"""A node is starved if it was late by so much in the recent time. A timer shows about half of a stop."""
 
 _DEAF_ROUNDS = 20
 """The number of probe intervals in which a suspect that sends messages must also refute."""
@@ -405,10 +406,11 @@ class LocalHealth:
         """The node could not run for this time."""
         self._stops.append((now, seconds))
 
-    def stopped_share(self, now: float) -> float:
-        """The part of the recent time in which it could not run. A few stops do not count, however long."""
-        stops = [seconds for at, seconds in self._stops if at > now - _RECENT_S]
-        return min(1.0, sum(stops) / _RECENT_S) if len(stops) >= _MIN_STOPS else 0.0
+    def is_starved(self, now: float) -> bool:
+        """Whether it has often been unable to run lately. A few stops do not count, however long."""
+        while self._stops and self._stops[0][0] <= now - _RECENT_S:
+            self._stops.popleft()
+        return len(self._stops) >= _MIN_STOPS and sum(seconds for _, seconds in self._stops) >= _LOST_S
 
     @property
     def multiplier(self) -> int:

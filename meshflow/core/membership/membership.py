@@ -166,9 +166,9 @@ class Membership:
         found = [peer for peer, (first, last) in self._beliefs.deaf.items() if last > max(since, first + least_s)]
         return [self.members[peer] for peer in found if self.members[peer].status is not Status.LEFT]
 
-    def stopped_share(self, now: float) -> float:
-        """The part of the recent time in which this node could not run."""
-        return self._beliefs.health.stopped_share(now)
+    def is_starved(self, now: float) -> bool:
+        """Whether this node has often been unable to run lately."""
+        return self._beliefs.health.is_starved(now)
 
     # --- commands ---
 
@@ -211,12 +211,13 @@ class Membership:
         goodbye = Gossip(News(verdicts=(Verdict(self.me.id, self.me.incarnation, Status.LEFT),)))
         return [Send(peer, goodbye) for peer in self._beliefs.rotation.sample(self._settings.leave_fanout)]
 
-    def loop_was_late(self, seconds: float, now: float) -> None:
+    def loop_was_late(self, seconds: float, now: float, worked_s: float = 0.0) -> None:
         """This node could not run for `seconds`. It trusts itself less, and the silence of others during this time does
-        not count."""
+        not count. `worked_s` is its CPU time since it was last late, which may explain this."""
         if self._settings.has_lifeguard and seconds >= self._settings.late_s:
             self._lost_s += seconds
-            self._beliefs.health.note_stop(seconds, now)
+            if worked_s < seconds:
+                self._beliefs.health.note_stop(seconds - worked_s, now)
             self._probes.rewind(self._own_time(now), seconds)
             self._beliefs.rewind(self._own_time(now))
             self._beliefs.health.worsen()

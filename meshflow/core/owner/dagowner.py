@@ -19,6 +19,8 @@ Invariants:
     its reports when it is a member again.
 11. A change of the owner costs a task no loss, unless a node is gone with it for the first time, which the task may
     have killed.
+12. A task whose node does not know of its attempt waits until the log contains the loss. Another owner may have
+    completed it, while this one was cut off.
 """
 
 import math
@@ -149,6 +151,8 @@ class DagOwner:
         """The number of tasks that the log contains (invariant 5)."""
         self._receipts = Receipts()
         self._takeover = TakeoverInquiry()
+        self._disowned: dict[int, None] = {}
+        """The tasks that wait for the log (invariant 12)."""
         self._cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
         self._progress = ProgressWriter(record.run, log.epoch, fold, settings.progress_s)
@@ -191,6 +195,8 @@ class DagOwner:
         if self._paused_tasks is not None:
             self._paused_tasks += tasks
             return
+        if self._disowned:
+            tasks = [task for task in tasks if task not in self._disowned]
         fold = self.fold
         self._ranking.note_ready(len(tasks))
         if fold.held or fold.total_count > len(fold.spec.tasks):
@@ -356,6 +362,9 @@ class DagOwner:
                     effect = Send(node, Cancel(stale))
             released.append(effect)
         for entry in batch.entries if batch is not None else ():
+            if isinstance(entry, TaskEnded) and entry.state is State.LOST and entry.task in self._disowned:
+                del self._disowned[entry.task]
+                self._push(self.waiting_of((entry.task,)))
             if isinstance(entry, TaskEnded) and entry.rows:  # invariant 5
                 instances = self.fold.instances(entry.task)
                 self._logged_count = max(self._logged_count, instances[-1] + 1)
@@ -527,6 +536,9 @@ class DagOwner:
         lost = tuple([attempt for attempt in missing if attempt.task in self.fold.started_on])
         if lost and self._dispatcher.build(sender) >= RELAY_BUILD:  # An older node would end attempts of a later owner.
             effects.append(Send(sender, Cancel(lost, are_lost=True)))  # The question may have overtaken their jobs.
+        if lost:
+            self._disowned |= dict.fromkeys(attempt.task for attempt in lost)
+            self.log.add(checks_ownership=True)
         for attempt in missing:
             effects += self._lose(
                 attempt.task, "its node does not know of it", is_excused=attempt.epoch < self.log.epoch

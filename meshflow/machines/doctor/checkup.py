@@ -247,11 +247,7 @@ class Checkup:
         ends = {end for site in sites for failure in site.failures for end in (site.id, failure.target)}
         unreached = [site.member.name for site in sites if site.member and site.id in ends]
         found = hindered([*self._statuses.values()])
-        found = [
-            each
-            for each in found
-            if each.code in ("ailing_node", "failing_node", "starved_node") or each.node not in unreached
-        ]
+        found = [each for each in found if each.code in ("ailing_node", "failing_node") or each.node not in unreached]
         return [Finding(each.code, each.text, each.fix) for each in found]
 
     def _staying_sites(self) -> list[Site]:
