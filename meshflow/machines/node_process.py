@@ -191,7 +191,8 @@ def start(folder: str, mesh: str, command: list[str], note: dict[str, Any], peer
         process = earlier = noted(folder)
         if not is_running(earlier):
             variables = {**_environment(earlier.get("environment", {})), **note.get("variables", {})}
-            cwd = earlier["working_folder"] if os.path.isdir(earlier.get("working_folder", "")) else os.getcwd()
+            kept = earlier.get("working_folder", "")
+            cwd = kept if os.path.isdir(kept) and os.access(kept, os.X_OK) else os.getcwd()
             order = json.dumps([0, "", _free_port(earlier.get("address", "")), peers])
             pid = detach(folder, command, {**variables, SUCCESSION_VARIABLE: order}, cwd)
             process = {**note, **surroundings(variables, cwd), "pid": pid, "born": start_time(pid), "address": ""}

@@ -362,6 +362,16 @@ def test_the_password_of_a_store_is_not_among_the_arguments_of_the_node(monkeypa
     assert ("secret" in Path("arguments").read_text(), Path("url").read_text()) == (False, f"{url}\n")
 
 
+def test_a_node_whose_earlier_folder_cannot_be_entered_starts_in_the_present_one(home: Path) -> None:
+    (barred := home / "barred").mkdir(0o000)
+    folder = note_node("lab2", working_folder=str(barred))
+    start = f"from meshflow.machines.node_process import start; start({folder!r}, 'default', ['pwd'], {{}}, [])"
+    as_user = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    ended = subprocess.run([*as_user, sys.executable, "-c", start], capture_output=True, text=True, timeout=PATIENCE_S)
+    barred.rmdir()
+    assert ended.stderr.endswith(f"the node has not started: {home}\n")
+
+
 def test_the_log_of_a_node_cannot_control_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", os.path.abspath("python"))
     Path("python").write_text("#!/bin/sh\nprintf 'no \\033]0;title\\007module\\b'\n")
