@@ -26,8 +26,8 @@ from meshflow.protocol.structs import replace
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The first line of a failure for which a missing file may be the cause."""
-_NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
-"""One that misses a file, and names no absolute path."""
+_NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
+"""One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
 _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
 
