@@ -19,6 +19,12 @@ MIN_FREE_BYTES = 1 << 30
 _LISTED_COUNT = 5
 NO_ROUTE = "network is unreachable"
 """Firewalls, and hosts that are down, cause "no route to host" instead."""
+_CLOSED_PORTS = {
+    Port.NODE: ("node_cut_off", ""),
+    Port.VALUES: ("value_port_closed", "the port for large values of "),
+    Port.REPLICA: ("replica_port_closed", "the replica of "),
+}
+"""The code and the words for a host that cannot connect to this port of others."""
 _INSTALLERS = ("pip", "setuptools", "wheel", "uv", "meshflow-mesh")
 """Their versions do not matter to tasks, or are compared by themselves."""
 
@@ -185,15 +191,24 @@ def _names(sites: Iterable[Site]) -> str:
 
 
 def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
+    """A target is to blame, unless only one host fails to reach it. Then it may be that host, or their link."""
     real = {site.id for site in sites if site.facts is None or site.facts.has_address}
     unrouted = {
         (s.id, each.target) for s in sites for each in s.failures if each.detail == NO_ROUTE and each.target in real
     }
     unrouted |= {(target, source) for source, target in unrouted}
     yield from _missing_routes(sites, unrouted)
+    explained = set(unrouted)
+    for host, own in sorted(_lone_failures(sites, unrouted).items(), key=lambda each: -len(each[1])):
+        near = [site.id for site in sites if site.host == host or site.is_client]  # The command may be on that host.
+        ends = {(source, target.id) for source in near for _, target in own}
+        is_new = any((site.id, own[0][1].id) not in explained for site in sites if site.host == host)
+        if is_new and (finding := _bad_host(host, own) or _bad_link(host, own, sites)):
+            yield finding
+            explained |= ends | {(target, source) for source, target in ends}
     for target in sites:
         failed = [(each, site) for site in sites for each in site.failures if each.target == target.id]
-        failed = [(each, site) for each, site in failed if (site.id, target.id) not in unrouted]
+        failed = [(each, site) for each, site in failed if (site.id, target.id) not in explained]
         # If the node's own port fails too, the cause is most likely the same.
         blocked = [site.id for each, site in failed if each.port is Port.NODE]
         failed = [(each, site) for each, site in failed if each.port is Port.NODE or site.id not in blocked]
@@ -225,16 +240,64 @@ def _missing_routes(sites: Sequence[Site], pairs: set[tuple[str, str]]) -> Itera
         pairs = {pair for pair in pairs if outside.id not in pair}
 
 
+def _lone_failures(sites: Sequence[Site], unrouted: set[tuple[str, str]]) -> dict[str, list[tuple[Failure, Site]]]:
+    """By host: its failures that no other host shares, each with its target. Those of nodes' own ports come first."""
+    failed = _grouped((each.target, (site, each)) for site in sites if site.host for each in site.failures)
+    found = []
+    for target in sites:
+        is_dead = target.member and target.member.status is Status.DEAD and not target.version
+        hosts = {source.host for source, _ in failed.get(target.id, ())}
+        if len(hosts) != 1 or target.host in hosts or is_dead or is_loopback(target.address):
+            continue
+        for source, each in failed[target.id]:
+            if each.cause in (Cause.CLOSED, Cause.SILENT) and (source.id, target.id) not in unrouted:
+                found.append((source.host, (each, target)))
+    return _grouped(sorted(found, key=lambda each: each[1][0].port is not Port.NODE))
+
+
+def _bad_host(host: str, own: Sequence[tuple[Failure, Site]]) -> Finding | None:
+    """One host that fails to reach several is likelier than several that fail only this one."""
+    failure, targets = own[0][0], [target for _, target in own]
+    if len({target.host for target in targets}) < 2:
+        return None
+    if failure.port is Port.VALUES and failure.cause is Cause.SILENT:
+        return _large_packets_lost(f"host {host}", _names(targets), host)
+    code, what = _CLOSED_PORTS[failure.port]
+    remedy = f"let the firewall of {host} pass connections from and to the others, or look at its link: speed and MTU"
+    if not any(target.contacts for target in targets):
+        remedy += "; if the others do not reach each other either (there: meshflow doctor), open their ports"
+    return Finding(code, f"host {host} cannot reach {what}{_names(targets)} ({failure.detail or 'no answer'})", remedy)
+
+
+def _bad_link(host: str, own: Sequence[tuple[Failure, Site]], sites: Sequence[Site]) -> Finding | None:
+    """A port that is closed in one direction only is no matter of the link."""
+    failure, target = own[0]
+    third = [site for site in sites if site.member and site.contacts and site.host not in (host, target.host)]
+    near = {site.id for site in sites if site.host == host}
+    is_open_back = target.contacts and not any(f.target in near and f.port is Port.NODE for f in target.failures)
+    if failure.port is not Port.NODE or not third or (is_open_back and failure.cause is Cause.CLOSED):
+        return None
+    return Finding(
+        "link_cut",
+        f"the link between {host} and {target.host} is cut or very slow; {_names(third)} can reach {target.name}",
+        "look at the routes and firewalls between these hosts",
+    )
+
+
+def _large_packets_lost(sources: str, targets: str, host: str) -> Finding:
+    return Finding(
+        "large_packets_lost",
+        f"{sources} can connect to {targets}, but some kB of data from there do not arrive in time, so tasks may hang",
+        f"look at the link of {host}: its speed, and whether the whole path carries its MTU (ping -M do -s SIZE)",
+    )
+
+
 def _failed_connection(target: Site, address: str, failure: Failure, sources: str) -> Finding:
     name, host, member = target.name, target.host, target.member
     place, _, port = address.rpartition(":")
     other_address = f"start {name} with an address of {host} that all hosts reach: --bind or --advertise"
     if failure.port is Port.VALUES and failure.cause is Cause.SILENT:
-        return Finding(
-            "large_packets_lost",
-            f"{sources} can connect to {name}, but some kB of data from there do not arrive, so tasks may hang",
-            f"give {host} and the other hosts an MTU that the whole path carries; try it with ping -M do -s SIZE",
-        )
+        return _large_packets_lost(sources, name, f"{host} to {sources}")
     if failure.port is Port.VALUES:
         return Finding(
             "value_port_closed",
@@ -260,7 +323,7 @@ def _failed_connection(target: Site, address: str, failure: Failure, sources: st
         return Finding(
             "silent_node",
             f"{name} accepts connections at {address}, but does not answer {sources}",
-            f"continue or restart process {member.pid} on {host}, which is suspended or overloaded",
+            f"continue or restart process {member.pid} on {host} if it is suspended or overloaded, or look at its link",
         )
     tried = " or ".join(map(_plain, (target.address, *target.further)))
     kept = address if not target.further else f"[::]:{port}" if "[" in address else f"0.0.0.0:{port}"

@@ -70,6 +70,68 @@ def test_host_without_a_route_is_one_finding() -> None:
     assert [each.text for each in judge(sites)] == ["node b has no route to node a and node c, or none back"]
 
 
+def fail(source: Site, targets: str, port: Port = Port.NODE, cause: Cause = Cause.CLOSED) -> None:
+    source.failures += tuple(Failure(each, port, cause) for each in targets)
+
+
+@pytest.mark.parametrize("is_mutual", [False, True])
+@pytest.mark.parametrize(
+    ("port", "cause", "code"),
+    [
+        (Port.NODE, Cause.CLOSED, "node_cut_off"),
+        (Port.NODE, Cause.SILENT, "node_cut_off"),
+        (Port.VALUES, Cause.CLOSED, "value_port_closed"),
+        (Port.VALUES, Cause.SILENT, "large_packets_lost"),
+    ],
+)
+def test_host_that_alone_fails_to_reach_others_is_named(port: Port, cause: Cause, code: str, is_mutual: bool) -> None:
+    a, b, c = sites = node("a"), node("b"), node("c")
+    fail(b, "ac", port, cause)
+    for other in (a, c) if is_mutual else ():
+        fail(other, "b", port, cause)
+    [found] = judge(sites)
+    assert (found.code, found.text[:7]) == (code, "host b ")
+    assert " of b" in found.remedy
+
+
+def test_host_with_the_most_failures_explains_those_of_others_toward_it() -> None:
+    a, b, c = node("a"), node("b"), node("c")
+    fail(a, "bc", cause=Cause.SILENT)
+    fail(b, "a", cause=Cause.SILENT)
+    assert codes(a, b, c) == ["node_cut_off"]
+
+
+def test_command_on_a_host_that_reaches_nobody_cannot_know_whether_the_others_are_well() -> None:
+    a, c = (Site(name, f"node {name}", member(name)) for name in "ac")
+    fail(b := node("b"), "ac")
+    fail(command := Site("", "this command", is_client=True), "ac")
+    [found] = judge([a, b, c, command])
+    assert found.text.startswith("host b cannot reach node a and node c")
+    assert "if the others do not reach each other either" in found.remedy
+    a.member, c.member = (member(name, status=Status.DEAD) for name in "ac")
+    assert codes(a, b, c, command) == ["dead_node", "dead_node"]
+
+
+def test_hosts_that_nobody_reaches_are_named_themselves() -> None:
+    a, b, c = sites = node("a"), node("b"), node("c")
+    for source, targets in ((a, "bc"), (b, "c"), (c, "b")):
+        fail(source, targets)
+    assert codes(*sites) == ["port_closed", "port_closed"]
+
+
+def test_link_is_cut_if_a_third_host_gets_through_and_the_way_back_is_not_open() -> None:
+    a, b, c = node("a"), node("b"), node("c")
+    fail(a, "b")
+    fail(command := Site("", "this command", is_client=True), "b")
+    assert codes(a, b, c) == ["port_closed"]
+    assert codes(a, unchecked := Site("b", "node b", member("b")), command) == ["port_closed"]
+    assert codes(a, unchecked, c, command) == ["link_cut"]
+    fail(b, "a", Port.VALUES)
+    assert codes(a, b, c) == ["value_port_closed", "port_closed"]
+    fail(b, "a")
+    assert codes(a, b, c) == ["link_cut"]
+
+
 def test_one_address_that_works_is_enough_and_is_shown() -> None:
     a, b, c = node("a", member("a", further_hosts=("10.1.0.1",))), node("b"), node("c")
     b.chosen, c.chosen = {"a": "tcp://10.1.0.1:4700"}, {"a": a.address}
