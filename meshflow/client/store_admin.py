@@ -26,6 +26,7 @@ from meshflow.store.location import EMBEDDED_FILE, Location, is_automatic, read_
 from meshflow.store.open import is_mongo, open_store, sqlite_path, store_name
 from meshflow.store.sqlite_export import export_file
 from meshflow.store.sqlite_move import moved_to
+from meshflow.views.nodes import FIND_STORE
 
 if TYPE_CHECKING:
     from meshflow.store.mongo import MongoStore
@@ -168,7 +169,9 @@ class StoreAdmin:
                 f"the nodes use the store {holders[0].store}; type this on host {holders[0].host}, with the same "
                 "settings or --store as its node"
             )
-        if self._members or location.generation or self._settings.mesh.join or is_added(self._state):
+        if self._members:
+            raise UsageError(f"no node that is up has the store of this mesh; {FIND_STORE}")
+        if location.generation or self._settings.mesh.join or is_added(self._state):
             raise UsageError("the store of this mesh is on another host; type this there")
 
     def _check_movable(self) -> None:

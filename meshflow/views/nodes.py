@@ -15,6 +15,10 @@ from meshflow.views.replicas import Replication, replication_of
 _MAX_SKEW_S = 5.0
 """Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
 
+_RESTORE = "meshflow down --all --now; meshflow up HOST... with its options; meshflow store restore BACKUP"
+FIND_STORE = f"start a node on the host of the store; if that has lost its disk, the store is lost, so: {_RESTORE}"
+"""The remedy if no node has the store. Nodes forget after a while which one had it."""
+
 
 class NodeReport(Struct):
     """The state of a node, according to the mesh and, if it has answered, to the node itself."""
@@ -103,7 +107,7 @@ def find_problems(
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
     return [
         *_unserved_queues(living, waiting_by_queue(reports, open_jobs), waiting_by_queue((), open_jobs)),
-        *(_several_stores(living) or _store_hosts(living, replication_in(reports))),
+        *(_several_stores(living) or _lost_store(reports, living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
         *hindered_nodes(reports),
@@ -196,6 +200,17 @@ def _several_stores(living: Sequence[Member]) -> list[Problem]:
     return []
 
 
+def _lost_store(reports: Sequence[NodeReport], living: Sequence[Member]) -> list[Problem]:
+    if any(member.has_store for member in living):
+        return []
+    present = {(member.host, member.name) for member in living}
+    for gone in (member for report in reports if report.status for member in report.status.members):
+        if gone.has_store and gone.store.startswith("sqlite") and (gone.host, gone.name) in present:
+            text = f"the store is lost: node {gone.name} on {gone.host} kept it, and has come back without it"
+            return [Problem("store_lost", text, f"if its state folder cannot be brought back: {_RESTORE}")]
+    return []
+
+
 def _store_hosts(living: Sequence[Member], replication: Replication | None) -> list[Problem]:
     if replication is not None:
         return [] if replication.may_lose_host else [Problem(replication.code, replication.text, replication.fix)]
@@ -205,12 +220,15 @@ def _store_hosts(living: Sequence[Member], replication: Replication | None) -> l
     )
     if not others:
         return []
-    subject = f"host {', '.join(store_hosts)} keeps" if store_hosts else "no host that is up keeps"
+    if not store_hosts:
+        text = "no host that is up keeps the embedded store of this mesh, so runs pause"
+        return [Problem("one_store_host", text, FIND_STORE)]
     return [
         Problem(
             "one_store_host",
-            f"{subject} the embedded store of this mesh for {', '.join(others)} too; runs pause while it is down",
-            f"on {store_hosts[0] if store_hosts else 'that host'}: meshflow store replicate",
+            f"host {', '.join(store_hosts)} keeps the embedded store of this mesh for {', '.join(others)} too; "
+            "runs pause while it is down",
+            f"on {store_hosts[0]}: meshflow store replicate",
         )
     ]
 

@@ -98,3 +98,15 @@ def test_missing_store_host_is_reported() -> None:
     lonely = Member(NodeId("ab" * 8), "tcp://192.0.2.1:1", name="a", host="lab1", has_store=False)
     [first, *_] = find_problems([NodeReport(lonely, None)], [])
     assert "no host that is up keeps" in first.text
+    assert "meshflow store restore" in first.fix
+
+
+@pytest.mark.parametrize(("name", "code"), [("lab1", "store_lost"), ("second", "one_store_host")])
+def test_store_is_lost_if_its_node_is_back_without_it(mesh: FakeMesh, name: str, code: str) -> None:
+    old = Member(NodeId("old"), "tcp://192.0.2.1:1", 0, Status.DEAD, "lab1", "lab1", store="sqlite://lab1/store")
+    new = Member(NodeId("new"), "tcp://192.0.2.1:2", name=name, host="lab1", has_store=False)
+    other = replace(new, id=NodeId("other"), name="lab2", host="lab2")
+    remembering = replace(reports(mesh)[0].status, member=other, members=(old, new))  # type: ignore[type-var]
+    [first, *_] = find_problems([NodeReport(new, None), NodeReport(other, remembering)], [])
+    assert first.code == code
+    assert "meshflow store restore" in first.fix

@@ -41,7 +41,7 @@ from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system.time_limit import results_within
 from meshflow.version import OLDEST_BUILD, __version__
 from meshflow.views.hindrances import hindered
-from meshflow.views.nodes import NodeReport, Problem, find_problems, replication_in
+from meshflow.views.nodes import FIND_STORE, NodeReport, Problem, find_problems, replication_in
 
 T = TypeVar("T")
 
@@ -219,12 +219,15 @@ class Checkup:
         return uses
 
     def _store_findings(self) -> list[Finding]:
-        reports = [NodeReport.of(status.member, status) for status in self._statuses.values()]
+        reports = [NodeReport.of(each, self._statuses.get(each.id)) for each in self._members.values()]
         problems = {each.code: each for each in reversed(find_problems(reports, ()))}
         if "store_down" in problems:  # It says in plain words why the nodes have errors.
             problems["store_error"] = problems["store_down"]
-        remedy = "start a node on the host of the store, or its MongoDB, and let all nodes reach it"
-        codes = [code for code in ("outdated_nodes", "several_stores", "store_error") if code in problems]
+        remedy = "let that node reach the host of the store; if no node or MongoDB runs there, start it"
+        if not any(each.member.has_store for each in reports if each.member.status <= Status.SUSPECT):
+            remedy = FIND_STORE
+        failure = "store_lost" if "store_lost" in problems else "store_error"
+        codes = [code for code in ("outdated_nodes", "several_stores", failure) if code in problems]
         found = [Finding(code, problems[code].text, problems[code].fix or remedy) for code in codes]
         replication = replication_in(reports)
         for host, reason in replication.unable if replication and not replication.may_lose_host else ():
