@@ -180,7 +180,7 @@ class StoreLocator:
             self._manager = ReplicaManager(
                 self._state, self._create_state, situation, place, is_wanted=self._options.keeps_replica
             )
-        self._manager.situation = situation
+        self._manager.inform(situation)
         node.replicas, node.replica_problem = (
             self._manager.replicas,
             self._manager.disk.problem or self._manager.problem,

@@ -73,7 +73,7 @@ class Situation(NamedTuple):
 
 
 class ReplicaManager:
-    """The thread. The node sets `situation`, and reads the other attributes. `create_state` makes the state
+    """The thread. The node calls `inform`, and reads the attributes. `create_state` makes the state
     folder. The server listens at `place`; port 0: any. `is_wanted` False: the host keeps no replica."""
 
     def __init__(
@@ -102,6 +102,15 @@ class ReplicaManager:
         self._thread = threading.Thread(target=self._run, name="meshflow-replica", daemon=True)
         self._thread.start()
 
+    def inform(self, situation: Situation) -> None:
+        """What the node knows now. A starved primary is ended at once, because each step of a hand-over would wait for
+        its next moment."""
+        self.situation = situation
+        if self.offer is not None and self.offer.admitted:
+            offers = rules.candidates(situation.members, situation.location.name)
+            if rules.is_only_starved(self.offer.replica, self.replicas, offers):
+                self._abandon()
+
     def close(self) -> None:
         """Stop the server and the thread."""
         self._is_closed.set()
@@ -121,7 +130,7 @@ class ReplicaManager:
         self._folder.release()
 
     def _abandon(self) -> None:
-        """The disk hangs, and the thread probably does too. A server cannot step down without its disk."""
+        """End a primary that cannot step down in time, from another thread. It starts again as a secondary."""
         server, offer = self._server, self.offer
         if server and offer and offer.admitted and rules.has_majority(self.replicas, without=offer.replica):
             server.kill()
@@ -295,11 +304,7 @@ class ReplicaManager:
                 _LOG.info("the other host has lost its replica of the store, so this one goes on alone")
         elif primary.id != me:
             return
-        elif (
-            rules.leaving_voter(view.replicas, offers) == primary
-            or rules.is_only_starved(me, view.replicas, offers)
-            or self._is_bypassed(view, now)
-        ):
+        elif rules.leaving_voter(view.replicas, offers) == primary or self._is_bypassed(view, now):
             self._admin.step_down()
         elif self._is_shut_off(view, me, now):
             self._admin.step_down(force=True)

@@ -56,7 +56,7 @@ that double up to this value."""
 
 _MAX_REFUSED = 100
 
-_MIN_STOPS, _MAX_STOPS, _LOST_S, _RECENT_S = 4, 100, 2.0, 10.0
+_MIN_STOPS, _MAX_STOPS, _LOST_S, _RECENT_S = 3, 100, 2.0, 10.0
 """A node is starved if it was late by so much in the recent time. A timer shows about half of a stop."""
 
 _DEAF_ROUNDS = 20
