@@ -58,7 +58,7 @@ from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
-from meshflow.protocol.member import NO_STORE
+from meshflow.protocol.member import NO_STORE, STARVED
 from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
@@ -238,7 +238,7 @@ class NodeLoop:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
             self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
-            stuck = self._waiting_for_store() if self.node.membership.me.ailment == NO_STORE else {}
+            stuck = self._waiting_for_store() if self.node.membership.me.ailment in (NO_STORE, STARVED) else {}
             stuck |= self._stalls.of_link(
                 self._fetching, self._blobs.exchange.crawling, self._blobs.slow_host_count(), now
             )
@@ -253,7 +253,7 @@ class NodeLoop:
 
     def _waiting_for_store(self) -> dict[Attempt, str]:
         asking = [attempt for attempt, _ in self._supervisor.store_calls]
-        return dict.fromkeys((*asking, *self._fetching, *self._stalls.saving), NO_STORE)
+        return dict.fromkeys((*asking, *self._fetching, *self._stalls.saving), self.node.membership.me.ailment)
 
     def _sleep(self, now: float) -> None:
         """Send the collected requests to the store, and sleep until something is due or arrives."""
