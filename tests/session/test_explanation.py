@@ -1,8 +1,10 @@
 """The reasons that need the reports of the nodes, and how often a follower asks for these."""
 
 from meshflow.client.client import Client
+from meshflow.protocol.client_messages import Hindrance, NodeStatus
+from meshflow.protocol.member import Member
 from meshflow.protocol.requests import Append
-from meshflow.session.runs.explanation import Explainer, wait_reasons
+from meshflow.session.runs.explanation import Explainer, store_error_of, wait_reasons
 from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
@@ -45,3 +47,14 @@ def test_tasks_held_back_by_owner_are_explained_as_limit_reached(client: Client,
     assert wait_reasons(run.view(), client.nodes())["main_dag:1", "put"] == text
     run.pause()
     assert run.explain("put").code == "paused_run"
+
+
+def test_a_store_that_only_this_command_cannot_reach_is_no_outage():
+    here, there = Member("a", "tcp://a:1", name="a"), Member("b", "tcp://b:1", name="b", has_store=True)
+
+    def error(*hindrances):
+        status = NodeStatus(0, here, "", (), {}, (), (), 0, 0.0, hindrances=hindrances)
+        return store_error_of([NodeReport(here, status), NodeReport(there, None)])
+
+    assert error() == "no answer from where it is kept: b"
+    assert error(Hindrance("cut_link", "b", "c")) == ""

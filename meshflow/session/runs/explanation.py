@@ -222,7 +222,9 @@ def store_error_of(reports: Sequence[NodeReport], problem: Exception | None = No
     if errors and all(errors):
         return errors[0]
     store_nodes = [report for report in reports if report.member.has_store]
-    if store_nodes and all(report.status is None for report in store_nodes):
+    hindrances = [each for report in reports if report.status is not None for each in report.status.hindrances]
+    relayed = {each.node for each in hindrances if each.code == "cut_link"}
+    if store_nodes and all(report.status is None and report.member.name not in relayed for report in store_nodes):
         return f"no answer from where it is kept: {', '.join(report.member.name for report in store_nodes)}"
     if isinstance(problem, NoMesh):  # The nodes have just answered, so they wait for the store.
         return str(problem.__cause__ or problem)
