@@ -447,6 +447,15 @@ def test_stale_attempts_are_cancelled_after_log_write(stale: Attempt) -> None:
     assert driven.write().released[-1] == Send(ANN, Cancel((stale,)))
 
 
+def test_later_attempt_of_the_last_owner_replaces_the_one_in_the_log() -> None:
+    driven = takeover(started(1, 1, 1, BOB))
+    driven.owner.on_holding(ANN, [attempt(1, 2)], 0.1)
+    lost_end, start = [each for each in driven.write().entries if not isinstance(each, TasksQueued)]
+    assert (lost_end.state, lost_end.is_excused, start) == (State.LOST, True, TaskStarted(1, 2, 1, ANN))
+    driven.owner.on_holding(BOB, [attempt(1, 1)], 0.1)
+    assert driven.write().released[-1] == Send(BOB, Cancel((attempt(1, 1),)))
+
+
 def test_cancelled_attempt_is_not_adopted_when_its_task_becomes_ready() -> None:
     driven = takeover(edges="a>b")
     doom = Send(ANN, Cancel((attempt(1),)))

@@ -50,7 +50,8 @@ def test_tasks_held_back_by_owner_are_explained_as_limit_reached(client: Client,
 
 
 def test_a_store_that_only_this_command_cannot_reach_is_no_outage():
-    here, there = Member("a", "tcp://a:1", name="a"), Member("b", "tcp://b:1", name="b", has_store=True)
+    here = Member("a", "tcp://a:1", name="a", has_store=False)
+    there = Member("b", "tcp://b:1", name="b", has_store=True)
 
     def error(*hindrances):
         status = NodeStatus(0, here, "", (), {}, (), (), 0, 0.0, hindrances=hindrances)

@@ -521,6 +521,9 @@ class DagOwner:
         unknown = [attempt for attempt in listed if not self.active.is_current(attempt, sender)]
         # A later owner decides about attempts of a later epoch.
         mine = [attempt for attempt in unknown if attempt.epoch <= self.log.epoch]
+        effects: list[Effect] = []
+        for attempt in filter(self._supersedes, mine):
+            effects += self._lose(attempt.task, "the last owner has given it up", is_excused=True)
         stale = tuple(attempt for attempt in mine if not self._adopt_or_keep(sender, attempt, now))
         if is_answer or listed:
             self._takeover.settle(sender)
@@ -528,7 +531,6 @@ class DagOwner:
             # The log may not contain the reason yet, so another owner might still have to accept them.
             self._cancelled.update(dict.fromkeys(stale))
             self.log.add(then=[Send(sender, Cancel(stale))])
-        effects: list[Effect] = []
         epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
         missing = [
             self.active.get(task)[0] for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer)
@@ -573,6 +575,13 @@ class DagOwner:
         rerun = with_lost_inputs(fold, tasks)
         if rerun and all(self._candidates(task) and not fold.losses[task] for task in rerun):
             self._follow(self._record_entry(ValuesLost(rerun)))
+
+    def _supersedes(self, attempt: Attempt) -> bool:
+        """Whether the previous owner has started this attempt in place of the one that its log shows."""
+        if attempt.task not in self.active or attempt.epoch >= self.log.epoch or attempt in self._cancelled:
+            return False
+        logged, _ = self.active.get(attempt.task)
+        return logged.epoch <= attempt.epoch and logged.attempt < attempt.attempt < _MAX_NUMBER
 
     def _is_inherited(self, attempt: Attempt) -> bool:
         """Whether the previous owner may have started an attempt that the log lacks."""
