@@ -105,8 +105,5 @@ class Standing:
         ]
         detours = [pair for pair in self._membership.links.detours.items() if all(each in members for each in pair)]
         detours = [pair for pair in detours if not members[pair[0]].is_keeper]
-        found += [
-            Hindrance("cut_link", members[peer].name, members[helper].name.removesuffix("-redis"))
-            for peer, helper in detours
-        ]
+        found += [Hindrance("cut_link", members[peer].name, members[helper].node_name) for peer, helper in detours]
         return (*found, *self._runs.blames.current(now))

@@ -21,7 +21,7 @@ from pathlib import Path
 from meshflow.errors import UsageError
 from meshflow.event_log import log_problem
 from meshflow.node.keeper_options import KeeperOptions
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Member, keeper_name
 from meshflow.protocol.structs import replace
 from meshflow.system import pinned_code
 
@@ -62,11 +62,6 @@ def is_needed(me: Member, members: Sequence[Member], copies: int) -> bool:
 def _host_of(member: Member) -> str:
     """The address of a member without its port. A keeper listens on the same host address as its node."""
     return member.address.rpartition(":")[0]
-
-
-def keeper_name(node: str) -> str:
-    """The name of a node's keeper."""
-    return f"{node}-redis"
 
 
 class RedisService:

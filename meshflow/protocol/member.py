@@ -122,6 +122,11 @@ class Member(Struct, tag=46):
         return Endpoints(self.id, self.addresses) if self.further_hosts else self.address
 
     @property
+    def node_name(self) -> str:
+        """Its name; for a keeper, that of its node."""
+        return self.name.removesuffix(keeper_name("")) if self.is_keeper else self.name
+
+    @property
     def is_guest(self) -> bool:
         """Whether it will end soon, and so must own nothing that others need."""
         return self.lifetime_s > 0
@@ -144,6 +149,11 @@ class Member(Struct, tag=46):
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""
         return bool(self.mesh and mesh) and self.mesh != mesh
+
+
+def keeper_name(node: str) -> str:
+    """The name of a node's keeper."""
+    return f"{node}-redis"
 
 
 def upgrade_steps(members: Iterable[Member]) -> str:

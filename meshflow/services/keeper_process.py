@@ -32,9 +32,8 @@ from meshflow.network.key_ring import KeyRing
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
 from meshflow.node.keeper_options import KeeperOptions
-from meshflow.node.redis_service import keeper_name
 from meshflow.protocol.keyspace_messages import Keeper
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import Member, keeper_name
 from meshflow.protocol.structs import replace
 from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store

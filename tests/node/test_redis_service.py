@@ -1,8 +1,8 @@
 """Which nodes have a keeper so that keys have copies."""
 
 from meshflow.ids import NodeId
-from meshflow.node.redis_service import is_needed, keeper_name
-from meshflow.protocol.member import Member
+from meshflow.node.redis_service import is_needed
+from meshflow.protocol.member import Member, keeper_name
 from meshflow.protocol.structs import replace
 
 

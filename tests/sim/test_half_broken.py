@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
+from meshflow.ids import NodeId
 from meshflow.protocol.events import RunClaimed
-from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED
+from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED, Member, keeper_name
 from meshflow.protocol.records import Noted, State
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -259,3 +260,8 @@ def test_a_mute_node_does_not_blame_the_others():
     assert problems(cluster, nodes[2:]) == [
         ("node_cut_off", "node n3 on host3 gets messages, but its own reach no other node")
     ]
+
+
+@pytest.mark.parametrize(("is_keeper", "shown"), [(True, "lab"), (False, "lab-redis")])
+def test_only_a_keeper_is_named_after_its_node(is_keeper, shown):
+    assert Member(NodeId("1"), "", name=keeper_name("lab"), is_keeper=is_keeper).node_name == shown
