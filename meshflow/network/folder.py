@@ -6,7 +6,6 @@ In the runtime folder:
     mesh.key          the key of a mesh on this host only, created by the first process; or a link to the file
                       that the first node was given, with the key of a mesh of several hosts
     nodes/<id>.json   one for each node
-    redis-<pid>.sock  its socket for Redis clients (`redis_service.py`)
 
 Processes that find files of a killed node delete them.
 
@@ -170,8 +169,6 @@ class RuntimeFolder:
                     found.append(entry)  # The name of this host may have changed.
                 elif is_here:  # Otherwise several hosts share the folder, and this one cannot check the process.
                     path.unlink()
-                    if not os.path.exists(f"/proc/{entry.pid}"):
-                        (self._folder.path / f"redis-{entry.pid}.sock").unlink(missing_ok=True)
         return sorted(found, key=lambda entry: (entry.started_at, entry.id))
 
 

@@ -1,7 +1,7 @@
 """The node's side of its keeper, the process that stores keys and serves Redis clients.
 
-The node has a socket in the file system for its tasks. The keeper starts when the first task connects, or at once if
-there is a port for other programs. Most nodes never need one.
+The node has a socket for its tasks. They reach it through /proc, where no cleaner of temporary files removes it. The
+keeper starts when the first task connects, or at once if there is a port for other programs. Most nodes never need one.
 
 Invariant: the keeper ends with its node in every case, because its standard input then ends.
 """
@@ -12,7 +12,6 @@ import os
 import socket
 import subprocess
 import sys
-import tempfile
 from asyncio.subprocess import Process
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
@@ -64,11 +63,26 @@ def _host_of(member: Member) -> str:
     return member.address.rpartition(":")[0]
 
 
+def _bind(listener: socket.socket, folder: Path) -> int:
+    """Bind a socket to a file that has no name afterwards. Returns a descriptor of this file."""
+    parent = os.open(folder, os.O_PATH)  # It stays open, because the keeper's loop looks at the address.
+    path = f"{_path_of(parent)}/redis-{os.urandom(8).hex()}.sock"  # That of the folder may be too long for a socket.
+    listener.bind(path)
+    handle = os.open(path, os.O_PATH)
+    os.unlink(path)
+    return handle
+
+
+def _path_of(descriptor: int) -> str:
+    """The path by which other processes of this user reach an open file of this one."""
+    return f"{os.path.realpath('/proc/self')}/fd/{descriptor}"
+
+
 class RedisService:
     """Runs a keeper when one is needed.
 
     Args:
-        folder: the folder for the socket; only this user may have access to it.
+        folder: the folder in which the socket is made; only this user may have access to it.
         me: this node.
         members: the present members.
     """
@@ -82,17 +96,9 @@ class RedisService:
         self._process: Process | None = None
         self._task: asyncio.Task[None] | None = None
         self._listener = socket.socket(socket.AF_UNIX)
-        self._short_folder: tempfile.TemporaryDirectory[str] | None = None
-        self._path = folder / f"redis-{os.getpid()}.sock"
-        try:
-            self._path.unlink(missing_ok=True)
-            self._listener.bind(str(self._path))
-        except OSError:  # The path is too long for a socket.
-            self._short_folder = tempfile.TemporaryDirectory(prefix="meshflow-", dir="/tmp")
-            self._path = Path(self._short_folder.name) / "redis.sock"
-            self._listener.bind(str(self._path))
+        self._handle = _bind(self._listener, folder)
         self._listener.listen(1024)
-        os.environ[SOCKET_VARIABLE] = str(self._path)
+        os.environ[SOCKET_VARIABLE] = _path_of(self._handle)
 
     async def start(self) -> None:
         """Start the keeper if a port is configured. Otherwise, wait for the first client.
@@ -116,9 +122,7 @@ class RedisService:
         if self._task is not None:
             self._task.cancel()
         self._listener.close()
-        self._path.unlink(missing_ok=True)
-        if self._short_folder is not None:
-            self._short_folder.cleanup()
+        os.close(self._handle)
         if self._process is None or self._process.returncode is not None:
             return
         assert self._process.stdin is not None

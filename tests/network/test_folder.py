@@ -81,11 +81,8 @@ def test_the_entry_of_a_process_that_is_gone_is_removed(folder: RuntimeFolder, e
     subprocess.run([sys.executable, "-c", code.format(arguments)], env={**os.environ, **environ}, check=True)
     (path,) = entries(environ)
     assert path.name == f"{_TWO}.json"
-    left = folder.ready() / f"redis-{json.loads(path.read_text())['pid']}.sock"
-    left.touch()
     assert folder.peers() == []
     assert entries(environ) == []
-    assert not left.exists()
 
 
 def test_a_node_is_found_whatever_its_host_is_called_meanwhile(
