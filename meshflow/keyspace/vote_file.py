@@ -8,16 +8,17 @@ other keepers of the host can distinguish a process that only hangs from one tha
 
 import fcntl
 import os
+import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshflow.errors import PeerError
+from meshflow.errors import PeerError, UsageError
 from meshflow.event_log import log_problem
-from meshflow.ids import NodeId
-from meshflow.keyspace.cluster import ballots
+from meshflow.ids import NodeId, new_node_id
+from meshflow.keyspace.cluster import ballots, layouts
 from meshflow.protocol import wire
-from meshflow.protocol.keyspace_messages import AskAccept, AskVote, Layout, VoterMemory
+from meshflow.protocol.keyspace_messages import AskAccept, AskVote, Keeper, Layout, VoterMemory
 from meshflow.store.host_file import own_file
 
 _NAME_BYTES = 8
@@ -76,6 +77,18 @@ class VoteFile:
     def learn(self, layout: Layout) -> None:
         """This layout is decided."""
         self._change(lambda memory: ballots.learn(memory, layout))
+
+    def reclaim(self) -> None:
+        """Make this host the only voter. Its keepers learn it with the next vote.
+
+        Raises:
+            UsageError: this host has never had a keeper, or its vote cannot be written.
+        """
+        if not self.layout.number:
+            raise UsageError("this host has never used Redis keys; type this where a node has answered CLUSTERDOWN")
+        stand_in = Keeper(new_node_id(random.SystemRandom()), self.name)
+        if not self._change(lambda memory: VoterMemory(layouts.reclaimed(memory.layout, stand_in))):
+            raise UsageError(f"'{self._path}' cannot be written")
 
     def _change(self, decide: Callable[[VoterMemory], VoterMemory]) -> bool:
         try:

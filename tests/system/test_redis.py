@@ -82,6 +82,15 @@ def test_tasks_use_keyspace_without_redis_port(mesh: RealMesh) -> None:
     assert done.returncode == 0, done.stderr
 
 
+def test_tasks_use_keyspace_after_the_runtime_folder_was_cleaned(mesh: RealMesh) -> None:
+    mesh.start("a")
+    mesh.await_ready()
+    for each in [each for each in mesh.folder.rglob("*") if each.is_socket()]:
+        each.unlink()
+    done = mesh.cli("submit", str(mesh.write("counting.py", COUNTING)), "--follow")
+    assert done.returncode == 0, done.stderr
+
+
 def test_runs_are_seen_and_stopped_through_redis(mesh: RealMesh, monkeypatch: pytest.MonkeyPatch) -> None:
     """By channels, by hashes, and by the lists that Lightflow's clients push to."""
     (port,) = started(mesh, "a")
@@ -161,6 +170,20 @@ def test_keys_saved_by_older_version_are_readable(mesh: RealMesh) -> None:
     assert client.xpending("stream", "group")["consumers"] == [{"name": "ann", "pending": 1}]
     assert client.execute_command("EXPIRETIME", "later") == 4102444800
     assert connected(port, db=3).get("other") == "db"
+
+
+def test_saved_keys_are_reclaimed_from_a_host_that_is_lost(mesh: RealMesh) -> None:
+    """A new disk with the old store is also what a restore of commit dbb4b7f has left."""
+    (port,) = started(mesh, "a")
+    assert connected(port).set("key", "saved")
+    mesh.stop("a")
+    (mesh.folder / "state" / "default" / "keyspace.vote").unlink()
+    assert "never used Redis keys" in mesh.cli("store", "reclaim-keys").stderr
+    (port,) = started(mesh, "b")
+    assert "meshflow store reclaim-keys" in _tried(connected(port).get, "key")
+    done = mesh.cli("store", "reclaim-keys")
+    assert done.returncode == 0, done.stderr
+    eventually(lambda: _tried(connected(port).get, "key") == "saved", "the key is back")
 
 
 def test_configured_password_is_required(make_mesh: MakeMesh) -> None:

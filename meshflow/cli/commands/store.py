@@ -1,5 +1,6 @@
 """`meshflow store`: backups of the store, and its replicas."""
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -95,6 +96,21 @@ def lead(accept_loss: bool) -> None:
     """
     _admin().lead(accepts_loss=accept_loss)
     echo("the store goes on")
+
+
+@store.command("reclaim-keys", cls=Command)
+@mesh_options
+def reclaim_keys() -> None:
+    """Let the Redis keys go on with this host, after most hosts that had them are gone for good.
+
+    Type it on one host only, whose node answers CLUSTERDOWN. The keys come from its copy, or else from their last save.
+    If the other hosts come back, what they have written meanwhile is lost.
+    """
+    from meshflow.keyspace.vote_file import VoteFile
+    from meshflow.network.folder import state_folder
+
+    VoteFile(state_folder(load_config().settings.mesh.name, os.environ)).reclaim()
+    echo("the keys go on with this host")
 
 
 def _admin(url: str = "") -> "StoreAdmin":

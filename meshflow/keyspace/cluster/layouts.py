@@ -15,6 +15,8 @@ from meshflow.ids import NodeId
 from meshflow.protocol.keyspace_messages import Keeper, Layout, ShardHolders
 from meshflow.protocol.structs import replace
 
+_RECLAIM_LEAD = 1_000_000
+
 
 def first(keeper: Keeper) -> Layout:
     """The first layout of a new keyspace."""
@@ -60,6 +62,13 @@ def changed(layout: Layout, gone: Collection[NodeId], new: Sequence[Keeper]) -> 
         return replace(after, shards=(ShardHolders(layout.shards[0].term, left),))
     leader = left[:1] or wanted(replace(after, shards=()), 0)
     return replace(after, shards=(ShardHolders(after.number, leader),))
+
+
+def reclaimed(layout: Layout, stand_in: Keeper) -> Layout:
+    """The layout after a person has given up all hosts but that of `stand_in`, a keeper that never runs and carries the
+    vote of its host. It outranks whatever the other hosts have decided meanwhile."""
+    gone = [keeper.node for keeper in layout.keepers if keeper.voter != stand_in.voter]
+    return changed(replace(layout, number=layout.number + _RECLAIM_LEAD), gone, [stand_in])
 
 
 def moved(layout: Layout, nodes: tuple[NodeId, ...]) -> Layout:

@@ -60,7 +60,10 @@ _SWEEP_S, _SWEEP_KEY_S = 1.0, 1e-6
 """The pause between two searches for expired keys, and the additional pause for each key that can expire. So the
 searches take at most a twentieth of the time."""
 
-_MINORITY = "CLUSTERDOWN most hosts that store keys cannot be reached from here; the other side may continue alone"
+_MINORITY = (
+    "CLUSTERDOWN most hosts that store keys cannot be reached from here; the other side may continue alone; "
+    "if they are gone for good, type on one host with a node: meshflow store reclaim-keys"
+)
 
 
 class ClusterMember:

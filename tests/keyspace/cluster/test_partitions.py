@@ -1,7 +1,11 @@
 """Hosts that are cut off, or die: who goes on, who refuses, and what clients that watch keys are told."""
 
 import hiredis
+import pytest
 
+from meshflow.ids import NodeId
+from meshflow.keyspace.cluster import layouts
+from meshflow.protocol.keyspace_messages import Keeper
 from tests.keyspace.cluster.world import DETECTION_S, Client, Host, World
 
 
@@ -167,3 +171,23 @@ def test_clients_of_a_guest_wait_until_the_host_with_the_keys_is_back() -> None:
     world.start(permanent.host)
     world.until(lambda: bool(client.replies))
     assert client.replies == [1]
+
+
+@pytest.mark.parametrize("do_others_return", [False, True])
+def test_a_host_that_reclaims_the_keys_goes_on_with_its_copy(do_others_return: bool) -> None:
+    world = World(hosts=3)
+    world.run(3.0)
+    leader = next(node for node in world.nodes.values() if node.member.replica.sessions)
+    lone = world.nodes[layouts.holders(leader.host.layout)[1]]
+    assert Client(leader).ask("SET", "key", "old") == b"OK"
+    world.cut(lone.host)
+    world.run(DETECTION_S + 1.0)
+    assert is_refused(Client(lone).ask("GET", "key"))
+
+    lone.host.learn(layouts.reclaimed(lone.host.layout, Keeper(NodeId("0" * 16), lone.host.name)))
+    world.run(2.0)
+    assert Client(lone).ask("APPEND", "key", "er") == 5
+    if do_others_return:
+        world.mend()
+        world.run(8.0)
+        assert [Client(node).ask("GET", "key") for node in world.nodes.values()] == [b"older"] * 3
