@@ -34,6 +34,8 @@ MODE = 0o777
 """The permissions to read, write and run a file."""
 
 
+WORK_AREA = f"{RESERVED}/work"
+
 _MAX_NOTE_BYTES = 64 * 1024 * 1024
 
 
@@ -92,7 +94,7 @@ class Connection:
         """The place for working folders from which outputs are renamed; None: `TMPDIR` serves as well, or better."""
         if not self._is_local or self._is_beside_tmpdir or self.is_remote or set(self._top) & set(',:"\n'):
             return None  # Containers cannot mount such names.
-        area = Path(self._top, RESERVED, "work")
+        area = Path(self._top, WORK_AREA)
         with suppress(OSError):
             self._make_folder(f"{area}/")
         return area if os.access(area, os.W_OK) else None

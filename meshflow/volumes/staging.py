@@ -27,6 +27,7 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.file_times import is_whole, unsettled_s
 from meshflow.volumes import file_cache, hdf5_links, stale_files
 from meshflow.volumes.checksums import FileState
+from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.file_types import type_of_name
@@ -37,7 +38,7 @@ from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
-from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_failure
+from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_failure, retain_orphans
 
 _log = logging.getLogger(__name__)
 
@@ -132,6 +133,8 @@ class Staging:
                 storage = self._own_storage("its outputs")
                 storage.check_writable()  # An error now is better than one after hours of work.
                 area = storage.work_area()
+                if storage.folder is not None:  # Before a restart, this host may have worked there.
+                    retain_orphans(f"{storage.folder}/{WORK_AREA}")
             trees = frozenset([tree for each in (*inputs, *outputs) for tree in trees_of(str(each))])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
             folder = Path(top := self._working_folder.path)

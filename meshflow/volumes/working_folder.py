@@ -62,8 +62,7 @@ class WorkingFolder:
         self._lock = -1
 
     def __enter__(self) -> Self:
-        if self._layout is None or time.monotonic() >= _next_search_at.get(self._place, 0.0):
-            _retain_orphans(self._place)
+        retain_orphans(self._place, at_once=self._layout is None)
         if not self._take_over(spare.take()):
             self.make("", 0o700)
             self._lock = _open_locked(self.path)
@@ -282,7 +281,10 @@ def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -
     )
 
 
-def _retain_orphans(place: str) -> None:
+def retain_orphans(place: str, *, at_once: bool = False) -> None:
+    """Put the abandoned working folders of this place among the `failed_folders`, at most once a minute."""
+    if not at_once and time.monotonic() < _next_search_at.get(place, 0.0):
+        return
     _next_search_at[place] = time.monotonic() + _MIN_AGE_S
     for orphan in Path(place).glob(f"{_PREFIX}*"):
         with suppress(OSError):

@@ -157,6 +157,17 @@ def test_only_folders_whose_lock_would_be_seen_count_as_abandoned(
         assert left.exists() != is_collected
 
 
+def test_a_host_clears_its_folders_on_a_volume_also_if_it_now_works_elsewhere(run: Run, tmp_path: Path) -> None:
+    with working_folder.working_folder() as own:
+        host = own.name.split("-")[2].split(".")[0]
+    area = tmp_path / "lab" / ".meshflow" / "work"
+    for name in (host, "other"):
+        (left := area / f"meshflow-step-{name}.earlier.0-1").mkdir(parents=True)
+        os.utime(left, (0, 0))
+    run(ShellTask("write", "echo > a", outputs=["a"], volume=volume_at(tmp_path / "lab")))
+    assert [each.name for each in area.glob("meshflow-step-*")] == ["meshflow-step-other.earlier.0-1"]
+
+
 def refuse(number: int):
     def refused(*_: object) -> None:
         raise OSError(number, os.strerror(number))
