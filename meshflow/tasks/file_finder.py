@@ -65,6 +65,8 @@ class FileFinder(Step):
         search.warn_of_broken_links(pattern)
         if not rows and not self._allow_empty:
             raise MissingFile(f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True")
+        if not rows:
+            search.warn_of_empty_volume()
         distinct = {tuple(row.values()): row for row in rows}
         data[RETURNED] = ([distinct[values] for values in sorted(distinct)],)
         return Action(data)

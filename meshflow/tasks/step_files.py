@@ -212,6 +212,13 @@ class FileSearch:
         if empty:
             _log.warning("%r leaves out empty folders: %s", pattern.text, format_keys(empty))
 
+    def warn_of_empty_volume(self) -> None:
+        """Say so if the folder of the volume has nothing at all, like a mount point without its disk."""
+        folder = self._storage.folder
+        if folder is not None and all(name.startswith(".") for name in self._storage.names_in("")):
+            host = os.uname().nodename
+            _log.warning("no file was found: %s is empty on %s; see that its disk is mounted there", folder, host)
+
     def nothing_found(self, pattern: Pattern) -> str:
         """A sentence about the folder in which nothing fits the pattern."""
         if self._volume is None:

@@ -1,11 +1,13 @@
 """Patterns find the same files on every kind of volume."""
 
+import os
 from pathlib import Path
 
 import pytest
 
 from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks import ShellTask
+from meshflow.tasks.file_finder import FileFinder
 from meshflow.tasks.step_files import FileSearch
 from meshflow.volumes import Volume, save_file
 from meshflow.volumes.patterns import Pattern, escape
@@ -44,6 +46,15 @@ def test_all_divisions_of_a_name() -> None:
     found = [(each["a"], each["b"]) for each in Pattern("o/${a}_$b").divisions("o/x_y_z")]
     assert found == [("x_y", "z"), ("x", "y_z")]
     assert not [*Pattern("o/$a.txt").divisions("o/x/y.txt"), *Pattern("$a/$a").divisions("x/y")]
+
+
+@pytest.mark.parametrize(("name", "is_doubted"), [(".meshflow", True), ("other", False)])
+def test_finding_nothing_on_an_empty_volume_names_the_host(
+    run: Run, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_doubted: bool
+) -> None:
+    (tmp_path / "lab" / name).mkdir(parents=True)
+    run(FileFinder("find", "raw/$sample.csv", True, volume=Volume("lab", str(tmp_path / "lab"))))
+    assert (f"is empty on {os.uname().nodename}; see that its disk is mounted" in caplog.text) == is_doubted
 
 
 def test_broken_links_that_would_fit_are_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
