@@ -298,6 +298,12 @@ def returned_by(result: MultiTaskData) -> Any:
     return result.default_dataset.get(RETURNED, (None,))[0]
 
 
+def returned_length(result: MultiTaskData) -> int:
+    """The length of the list that a task has returned; 0: it has returned none."""
+    value = returned_by(result)
+    return len(value) if type(value) in (list, tuple) else 0
+
+
 def value_of(data: MultiTaskData) -> Any:
     """The returned value, if this is the result of a decorated task; otherwise the data itself."""
     dataset = data.default_dataset

@@ -217,6 +217,8 @@ class Finished(Struct, tag=40):
     """The ends of the instances whose receipts hold, each with the number of its row as its `task`."""
     is_unloadable: bool = False
     """Whether it has failed because this node lacks its packages or its environment, so that another may run it."""
+    length: int = 0
+    """That of the list that it has returned, for pools; 0: unknown."""
 
 
 class Completed(Struct, tag=49):

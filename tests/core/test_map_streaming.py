@@ -140,6 +140,14 @@ def test_retry_that_resplits_a_map_also_resplits_downstream_maps() -> None:
     assert not found.kept
 
 
+def test_pools_are_told_the_length_of_a_list_that_a_task_has_returned() -> None:
+    driven = DrivenDag(LISTED)
+    driven.begin()
+    driven.owner.make_jobs([LIST], ANN, 0.0)
+    driven.report(finished(attempt(LIST), length=12))
+    assert driven.owner.row_demand == [("task", "", 11)]
+
+
 # --- order ---
 
 

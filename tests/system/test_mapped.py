@@ -1,14 +1,19 @@
 """Tasks that are mapped over lists which only the run knows, on a mesh of real processes."""
 
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from meshflow import task, workflow
+from meshflow.config.config import Config
+from meshflow.core.pools import demand_of
 from meshflow.errors import StopTask
 from meshflow.models import Action, TaskContext
+from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.records import State
+from meshflow.session.connection.connect import open_mesh
 from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish, printed, words
 
@@ -38,6 +43,24 @@ def double(number: int, more: int = 0) -> int:
 @task
 def total(values: list[int]) -> int:
     return sum(values)
+
+
+def test_pools_are_told_the_length_of_a_returned_list(mesh: RealMesh) -> None:
+    @workflow
+    def unserved() -> None:
+        double.options(queue="pool").map(numbers(give(12)))
+
+    def demand() -> int:
+        answers = link.ask_each(nodes, lambda _, number: AskStatus(number, with_demand=True))
+        return demand_of([each for each in answers.values() if isinstance(each, NodeStatus)])["pool", ""]
+
+    run, config = mesh.client().submit(unserved), Config()
+    config.load_from_dict({})
+    nodes = [each.member for each in mesh.client().nodes()]
+    with closing(open_mesh(config.settings, environ=mesh.environment)) as link:
+        eventually(lambda: demand() == 12, "all rows count")
+    run.cancel()
+    finish(run)
 
 
 def test_results_keep_order_across_chained_maps(mesh: RealMesh) -> None:

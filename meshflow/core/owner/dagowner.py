@@ -134,6 +134,8 @@ class DagOwner:
         self.log = log
         self.active = ActiveAttempts(settings.lost_s)
         self._absent = AbsentNodes(fold, self.active)
+        self._lengths: dict[int, int] = {}
+        """Those of the lists that tasks have returned. They are only a hint for pools, and not in the log."""
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self.fits = Fits(record.run, dispatcher)
         self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
@@ -308,7 +310,7 @@ class DagOwner:
         for task in self.fold.unsplit() if self._paused_tasks is None else ():
             spec = self.fold.spec.tasks[task]
             if not spec.at_most_once or DURATION in amounts_of(spec.needs):  # invariant 9
-                lines.append((spec.queue, spec.needs, max(0, self.fold.ready_rows(task) - 1)))
+                lines.append((spec.queue, spec.needs, max(0, self.fold.ready_rows(task, self._lengths) - 1)))
         return lines
 
     def count_at(self, node: NodeId) -> int:
@@ -417,6 +419,8 @@ class DagOwner:
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.COMPLETED:
             self._jobs.chain_length.note_duration(report.ended_at - report.started_at)
+        if report.length:
+            self._lengths[attempt.task] = report.length
         if report.files:
             self.blobs.files.note(sender, report.files)
         end = finished_entry(report, self.fold, self._names.get(sender, sender))

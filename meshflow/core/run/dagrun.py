@@ -29,7 +29,7 @@ Source: the behaviour of Lightflow 1.11, except that a failed task fails the run
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from meshflow.core.run.counts import Counts
@@ -224,11 +224,13 @@ class DagRun(TaskGraph):
                 found += [each for each in self.instances(parent)[:most] if not self.states[each].is_final][:1]
         return found
 
-    def ready_rows(self, task: int) -> int:
-        """How many instances of a mapped task could run if it were split now, as far as this is known."""
+    def ready_rows(self, task: int, lengths: Mapping[int, int]) -> int:
+        """How many instances of a mapped task could run if it were split now, as far as this is known. `lengths` are
+        those of the lists that tasks have returned."""
         spec = self.spec.tasks[task]
         sources = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in (spec.splits or ())]
         counts = [sum(self.states[each].is_final for each in self.instances(parent)) for parent in sources]
+        counts += [lengths.get(parent, 0) for parent in sources if self.tasks.names[parent] in spec.follows]
         return min([*filter(None, (spec.row_count, *counts))], default=0) if self.is_open(task) else 0
 
     def ready(self) -> tuple[int, ...]:

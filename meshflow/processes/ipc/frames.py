@@ -88,6 +88,7 @@ class TaskEnded(Struct):
     is_out_of_memory: bool = False
     kept: tuple[records.TaskEnded, ...] = ()
     is_unloadable: bool = False
+    length: int = 0
 
 
 class TasksCompleted(Struct):

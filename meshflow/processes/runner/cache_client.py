@@ -68,6 +68,7 @@ class Outcome(Struct):
     kept: tuple[TaskEnded, ...] = ()
     """As in `Finished`."""
     is_unloadable: bool = False
+    length: int = 0
 
 
 class CacheEntry:

@@ -42,7 +42,7 @@ from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, empty_map_result
+from meshflow.models.task_data import MultiTaskData, empty_map_result, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
@@ -307,7 +307,8 @@ class TaskRunner:
             outcome, started_at, ended_at, is_last = end = self._run(job, name, number, {})
             value = None if is_last else _plain_value(outcome)
             may_continue = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
-            if value is None or (number < last and not may_continue):
+            is_plain = may_continue if number < last else not outcome.length  # A map may wait for this list.
+            if value is None or not is_plain:
                 if number < last:
                     self._link.refuse(number + 1)  # The node must know this before it learns of the end.
                 return self._report(number, end)
@@ -465,6 +466,7 @@ class TaskRunner:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
+        length = 0 if type(job) is InstanceJob else returned_length(action.data)
         value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job))
         if isinstance(value, buffers.MovingFile):
             del action, raised
@@ -472,7 +474,9 @@ class TaskRunner:
             if not value.is_in_memory:
                 os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
                 value = MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
-        outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
+        outcome = Outcome(
+            state, reason, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
+        )
         is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
         if entry is not None and not is_interrupted:
             entry.save(outcome)
@@ -519,7 +523,7 @@ def _plain_value(outcome: Outcome) -> bytes | None:
     value = outcome.value
     if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
         return None
-    return value if outcome == Outcome(_COMPLETED, "", value, None) else None
+    return value if outcome == Outcome(_COMPLETED, "", value, None, length=outcome.length) else None
 
 
 def _end_frame(
@@ -529,10 +533,9 @@ def _end_frame(
     value = outcome.value
     small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
-    more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
-    return TaskEnded(
-        number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable
-    ), large
+    more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels, outcome.needs)
+    last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length)
+    return TaskEnded(number, *first, 0, *more, *last), large
 
 
 def describe(exc: BaseException) -> str:

@@ -479,6 +479,7 @@ class Supervisor:
                 ended.is_out_of_memory,
                 ended.kept,
                 ended.is_unloadable,
+                ended.length,
             ),
             large,
             persist=head.job.persists(attempt),
