@@ -42,6 +42,10 @@ def test_checks_accept_result_computed_from_value_lost_before_cancel() -> None:
     play(Scenario(12, trouble="rough"))
 
 
+def test_a_claim_is_not_taken_for_the_admission_that_it_has_overtaken() -> None:
+    play(Scenario(42, trouble="partitions", streams=True))
+
+
 def test_without_faults_no_append_is_refused() -> None:
     assert play(Scenario(1, trouble="none")).cluster.refused_append_count() == 0
 

@@ -125,4 +125,5 @@ def _is_plain(record: RunRecord) -> bool:
 
 
 def _claim(run: RunId, me: NodeId, wall_at: float, *entries: Entry) -> Batch:
-    return Batch(run, 0, f"{me}/claim/0", (Claimed(me, FIRST_EPOCH), *entries), wall_at)
+    """Its token is none of `claims.py`: this node may find the record before the log has this, and claim the run."""
+    return Batch(run, 0, f"{me}/admit", (Claimed(me, FIRST_EPOCH), *entries), wall_at)
