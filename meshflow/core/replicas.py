@@ -17,6 +17,8 @@ COPIES = 3
 LOST_S = 60.0
 """A spare host takes the place of a replica that has been silent for this time."""
 
+_CLOGGED_S = 3.5
+
 _WHOLE = (ReplicaState.PRIMARY, ReplicaState.CURRENT)
 
 
@@ -102,6 +104,13 @@ def is_shut_off(me: str, replicas: Sequence[Replica], members: Sequence[Member])
     ]
     others = [each for each in replicas if each.has_vote and each.id != me]
     return len(others) > 1 and all(each.state is not ReplicaState.SILENT and each.id not in served for each in others)
+
+
+def is_clogged(me: str, replicas: Sequence[Replica], held_s: float) -> bool:
+    """Whether the writes of the primary `me` reach none of the other voters, although these have answered lately. No
+    write has been confirmed for `held_s`. On a slow link, a primary keeps its place by its small heartbeats."""
+    others = [each for each in replicas if each.has_vote and each.id != me]
+    return held_s >= _CLOGGED_S and len(others) > 1 and all(each.silent_s < _CLOGGED_S for each in others)
 
 
 def may_leave(me: str, replicas: Sequence[Replica], members: Sequence[Member], store: str) -> bool:

@@ -1,6 +1,6 @@
 """The record of a member as other nodes see it. It is immutable, shared by reference, and replaced as a whole."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -165,3 +165,9 @@ def upgrade_steps(members: Iterable[Member]) -> str:
         f"nodes of an older MeshFlow cannot work with this version ({', '.join(names)}); stop them all (meshflow stop "
         "NODE, or meshflow down), upgrade MeshFlow there, and start them again; stores and programs keep working"
     )
+
+
+def common_ailment(members: Sequence[Member]) -> str:
+    """The ailment that most of them have, whose cause is none of their hosts; empty: there is none."""
+    ailments = [each.ailment for each in members if each.ailment]
+    return next((each for each in dict.fromkeys(ailments) if 2 * ailments.count(each) > len(members)), "")

@@ -45,6 +45,8 @@ class SetView(NamedTuple):
     """Whether the server finds itself among the addresses."""
     is_too_stale: bool = False
     """Whether it has missed more than the others remember."""
+    held_at: object = None
+    """The last write that a majority has, if the server has later ones; None: it has none."""
 
     @property
     def age(self) -> tuple[int, int]:
@@ -90,7 +92,10 @@ class Admin:
             status = self._client.admin.command("replSetGetStatus", allowable_errors=[_NOT_IN_A_SET])
         states = {each["_id"]: each for each in status.get("members", ())}
         replicas = [_replica(member, states) for member in config["members"]]
-        return SetView(replicas, config, bool(states), bool(status.get("tooStale")))
+        times = status.get("optimes", {})
+        confirmed = times.get("lastCommittedOpTime")
+        held_at = None if confirmed == times.get("appliedOpTime") else confirmed
+        return SetView(replicas, config, bool(states), bool(status.get("tooStale")), held_at)
 
     def found(self, name: str, first: Replica) -> None:
         """Make the server the only member of a new set."""

@@ -6,8 +6,8 @@ Invariants:
 1. The server of an empty folder starts only after the primary has admitted its id. So it never votes in the place of
    a replica whose data are lost.
 2. A replica is given up only while another one is primary.
-3. A primary makes room for another if its disk hangs, if it is starved or shut off by a firewall, or if it misses a
-   host that another replica reaches.
+3. A primary makes room for another if its disk hangs, if it is starved, if a firewall or a slow link shuts it off,
+   or if it misses a host that another replica reaches.
 """
 
 import logging
@@ -97,6 +97,9 @@ class ReplicaManager:
         self._silent_since: dict[str, float] = {}
         self._compare_at, self._was_bypassed = 0.0, False
         self._shut_off_count, self._yielded_at = 0, -math.inf
+        self._held_at: object = None
+        self._held_since = 0.0
+        """As in the last `SetView`, and since when this has been so."""
         self.disk = DiskWatch(self._folder.lock_file, lambda: self._folder.lock is not None, self._abandon)
         self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="meshflow-replica", daemon=True)
@@ -304,16 +307,20 @@ class ReplicaManager:
                 _LOG.info("the other host has lost its replica of the store, so this one goes on alone")
         elif primary.id != me:
             return
-        elif rules.leaving_voter(view.replicas, offers) == primary or self._is_bypassed(view, now):
-            self._admin.step_down()
         elif self._is_shut_off(view, me, now):
             self._admin.step_down(force=True)
+        elif rules.leaving_voter(view.replicas, offers) == primary or self._is_bypassed(view, now):
+            self._admin.step_down()
         elif changed := rules.next_step(view.replicas, offers):
             self._admin.change(view, changed)
             _LOG.info("the replicas of the store are now at %s", ", ".join(map(_describe, changed)))
 
     def _is_shut_off(self, view: SetView, me: str, now: Situation) -> bool:
-        self._shut_off_count = self._shut_off_count + 1 if rules.is_shut_off(me, view.replicas, now.members) else 0
+        if view.held_at is None or view.held_at != self._held_at:
+            self._held_at, self._held_since = view.held_at, time.monotonic()
+        is_clogged = rules.is_clogged(me, view.replicas, time.monotonic() - self._held_since)
+        seems_so = is_clogged or rules.is_shut_off(me, view.replicas, now.members)
+        self._shut_off_count = self._shut_off_count + 1 if seems_so else 0
         if self._shut_off_count < _SHUT_OFF_ROUNDS or time.monotonic() < self._yielded_at + _YIELD_S:
             return False
         self._shut_off_count, self._yielded_at = 0, time.monotonic()

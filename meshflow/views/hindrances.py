@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.findings import listed
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, STARVED, Member, Status
+from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, STARVED, Member, Status, common_ailment
 from meshflow.protocol.structs import Struct
 
 _KINDS = {
@@ -68,10 +68,10 @@ def hindered(statuses: Sequence[NodeStatus]) -> list[Hindered]:
 def _ailing(members: Sequence[Member]) -> Iterator[Hindered]:
     living = [each for each in members if each.status <= Status.SUSPECT]
     is_store_down = all(each.ailment for each in living)  # That is a problem of its own.
-    is_common = 2 * sum(bool(each.ailment) for each in living) > len(living)
+    common = common_ailment(living)
     for each in living:
         if each.ailment and not (each.ailment == NO_STORE and is_store_down):
             lately = "" if each.ailment in (NO_STORE, STARVED) else " (now, or a few minutes ago)"
-            outcome = ", like most nodes" if is_common else ", so others get its work"
+            outcome = ", like most nodes" if each.ailment == common else ", so others get its work"
             text = f"node {each.name} on {each.host} {each.ailment}{lately}{outcome}"
             yield Hindered(each.name, "ailing_node", text, f"look at {AILMENTS.get(each.ailment, 'its log')}")

@@ -163,6 +163,20 @@ def test_a_starved_primary_makes_room_only_for_a_majority_that_is_well(starved, 
 
 
 @pytest.mark.parametrize(
+    ("replicas", "held_s", "is_clogged"),
+    [
+        (THREE, 4.0, True),
+        (THREE, 1.0, False),
+        ([*THREE[:2], replica("c", SILENT, silent_s=0.5)], 4.0, True),
+        ([*THREE[:2], replica("c", SILENT, silent_s=20.0)], 4.0, False),
+        (THREE[:2], 4.0, False),
+    ],
+)
+def test_a_primary_is_clogged_if_its_writes_reach_neither_of_two_living_replicas(replicas, held_s, is_clogged):
+    assert rules.is_clogged("a", replicas, held_s) is is_clogged
+
+
+@pytest.mark.parametrize(
     ("nodes", "replicas", "is_shut_off"),
     [
         ({}, THREE, True),

@@ -243,6 +243,16 @@ def test_nodes_go_on_working_if_most_of_them_ail():
     assert starts(cluster) == dict.fromkeys(nodes, 2)
 
 
+def test_different_ailments_have_no_common_cause():
+    cluster, (well, *ailing) = mesh()
+    for node, ailment in zip(ailing, (NO_DISK, NO_LINK), strict=True):
+        cluster.nodes[node].core.set_stuck({}, ailment)
+    cluster.run(3.0)
+    assert end_of(cluster, submit(cluster, 6, Program(1.0))) is State.COMPLETED
+    assert starts(cluster) == {well: 6}
+    assert all(text.endswith("so others get its work") for _, text in problems(cluster, [well]))
+
+
 def test_an_ailing_node_gets_the_task_that_fits_no_other():
     cluster, _ = mesh(2)
     wide = cluster.add_node(slots=4)

@@ -15,8 +15,8 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
-6. An ailing node gets only jobs that no other node can take. If most nodes ail, the cause is a common one, and
-   they are treated alike.
+6. An ailing node gets only jobs that no other node can take. If most nodes have the same ailment, the cause is a
+   common one, and it does not count.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -31,7 +31,7 @@ from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.core.dispatch.restriction import Grades, best_of, restricted, unrestricted
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member, Status, common_ailment
 from meshflow.protocol.resources import DURATION, total_of
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -230,9 +230,10 @@ class Dispatcher:
         self.guests = {guest: None for _, guest in guests}
         self.expects_guests = bool(guests) or any(member.pools for member in members)
         ailing_count = sum(bool(member.ailment) for member in members)
-        self._has_common_ailment = 2 * ailing_count > len(members)
-        if self._has_common_ailment:
-            members = [replace(member, ailment="") for member in members]
+        common = common_ailment(members)
+        self._has_common_ailment = bool(common)
+        if common:
+            members = [replace(member, ailment="") if member.ailment == common else member for member in members]
         if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
             members = [_with_permanent_queues(member) for member in members]
         given, members = members, _sparing_ailing(members) if ailing_count else members
