@@ -57,6 +57,9 @@ because a server that starts reaches one before the other."""
 _SHUT_OFF_ROUNDS, _YIELD_S = 5, 120.0
 """A primary that seems shut off for so many rounds steps down, but not again soon: no other one may be better off."""
 
+_FOUND_S = 8.0
+"""Within this time, the nodes find a new primary, and no longer say that they lack the store."""
+
 _SHARED = "another host seems to use its state folder; give it one of its own with MESHFLOW_STATE_DIR"
 
 _LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -97,6 +100,8 @@ class ReplicaManager:
         self._silent_since: dict[str, float] = {}
         self._compare_at, self._was_bypassed = 0.0, False
         self._shut_off_count, self._yielded_at = 0, -math.inf
+        self._followed_at = -math.inf
+        """When its server was last seen not to be primary."""
         self._held_at: object = None
         self._held_since = 0.0
         """As in the last `SetView`, and since when this has been so."""
@@ -298,6 +303,8 @@ class ReplicaManager:
     def _repair(self, view: SetView, me: str, offers: Sequence[Candidate], now: Situation) -> None:
         assert self._admin is not None
         primary = next((each for each in view.replicas if each.state is ReplicaState.PRIMARY), None)
+        if primary is None or primary.id != me:
+            self._followed_at = time.monotonic()
         if primary is None:
             if rules.readdressed(view.replicas, offers, me):
                 self._readdress(view, me, offers, now)
@@ -319,7 +326,8 @@ class ReplicaManager:
         if view.held_at is None or view.held_at != self._held_at:
             self._held_at, self._held_since = view.held_at, time.monotonic()
         is_clogged = rules.is_clogged(me, view.replicas, time.monotonic() - self._held_since)
-        seems_so = is_clogged or rules.is_shut_off(me, view.replicas, now.members)
+        is_known = time.monotonic() >= self._followed_at + _FOUND_S
+        seems_so = is_clogged or (is_known and rules.is_shut_off(me, view.replicas, now.members))
         self._shut_off_count = self._shut_off_count + 1 if seems_so else 0
         if self._shut_off_count < _SHUT_OFF_ROUNDS or time.monotonic() < self._yielded_at + _YIELD_S:
             return False

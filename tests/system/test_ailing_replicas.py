@@ -64,3 +64,31 @@ def test_a_primary_behind_a_firewall_is_replaced(lab: Lab) -> None:
         first.run("nft", "-f", "-", text=FIREWALL)
         await_primary(well, "", unless=first.name)
         assert "The value is: 5" in meshflow(well, "submit", "simple", "--follow")
+
+
+LARGE = """
+import os
+from meshflow import task, workflow
+
+@task
+def make():
+    return os.urandom(30_000_000)
+
+@workflow
+def large():
+    return make()
+"""
+
+
+def test_a_primary_whose_writes_crawl_is_replaced(lab: Lab) -> None:
+    with LabMesh(lab) as mesh:
+        for name in ("lab1", "lab2", "lab3"):
+            mesh.add_node(lab.add_host(name))
+        mesh.start()
+        meshflow(lab.hosts["lab1"], "store", "replicate")
+        first = lab.hosts[await_primary(lab.hosts["lab1"], "any one host may be lost")]
+        well = next(each for each in lab.hosts.values() if each is not first)
+        first.limit(sending="rate 2mbit burst 16kb latency 100ms")  # Heartbeats get through.
+        (flow := lab.folder / "large.py").write_text(LARGE)
+        meshflow(well, "submit", str(flow), "--wait", "--timeout", "40")
+        await_primary(well, "", unless=first.name)
