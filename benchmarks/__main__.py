@@ -23,6 +23,7 @@ LONG_QUESTIONS = (
     "blobs",
     "calls",
     "four_hosts",
+    "half_broken",
     "huge_results",
     "hundred_nodes",
     "lost_hosts",

@@ -83,6 +83,15 @@ def leaving_voter(replicas: Sequence[Replica], offers: Sequence[Candidate]) -> R
     return leaving[0] if leaving and not all(by_id[each.id].is_draining for each in voters) else None
 
 
+def is_replaceable(me: str, replicas: Sequence[Replica], offers: Sequence[Candidate]) -> bool:
+    """Whether `me` is primary, and the other voters with a living node are a majority. What its server hears of them
+    does not count, because a disk that hangs may block its heartbeats."""
+    voters = [each.id for each in replicas if each.has_vote]
+    others = [offer for offer in offers if offer.id in voters and offer.id != me]
+    is_primary = any(each.id == me and each.state is ReplicaState.PRIMARY for each in replicas)
+    return is_primary and 2 * len(others) > len(voters)
+
+
 def is_only_starved(me: str, replicas: Sequence[Replica], offers: Sequence[Candidate]) -> bool:
     """Whether `me` is starved, and the other voters are a majority that is current and well."""
     well = [offer.id for offer in offers if not offer.is_starved]

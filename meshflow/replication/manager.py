@@ -86,6 +86,8 @@ class ReplicaManager:
         self.offer: ReplicaOffer | None = None
         self.replicas: tuple[Replica, ...] = ()
         """The set as the server of this host sees it; empty: it does not answer, or is no member."""
+        self._last_replicas: tuple[Replica, ...] = ()
+        """The same at its last answer."""
         self.problem = "" if is_wanted else "store.copy is false"
         """Why this host has no replica although it may be needed."""
         self._state, self._create_state, self._place, self._is_wanted = state, create_state, place, is_wanted
@@ -139,10 +141,11 @@ class ReplicaManager:
 
     def _abandon(self) -> None:
         """End a primary that cannot step down in time, from another thread. It starts again as a secondary."""
-        server, offer = self._server, self.offer
-        if server and offer and offer.admitted and rules.has_majority(self.replicas, without=offer.replica):
+        server, offer, now = self._server, self.offer, self.situation
+        offers = rules.candidates(now.members, now.location.name)
+        if server and offer and rules.is_replaceable(offer.replica, self._last_replicas, offers):
             server.kill()
-            self.offer, self.replicas = replace(offer, admitted=()), ()
+            self.offer, self.replicas, self._last_replicas = replace(offer, admitted=()), (), ()
 
     def _report(self, problem: str) -> None:
         if problem and problem != self.problem:
@@ -281,7 +284,7 @@ class ReplicaManager:
                 f"host {leader.host} has gone on alone with `store lead` while this side had a majority; what this "
                 "side has stored since they were cut apart is undone"
             )
-        self.replicas = tuple(timed)
+        self.replicas = self._last_replicas = tuple(timed)
         return view._replace(replicas=timed)
 
     def _give_up(self, reason: str) -> None:
@@ -291,7 +294,7 @@ class ReplicaManager:
         self._failure_count = 0
 
     def _stop(self) -> None:
-        self.replicas, self._restart_at = (), None
+        self.replicas, self._last_replicas, self._restart_at = (), (), None
         if self._admin is not None:
             self._admin.close()
         if self._server is not None:

@@ -107,7 +107,7 @@ class Server:
 
     def __init__(self, program: str, folder: ReplicaFolder, identity: Identity, bind: str, files: Certificates) -> None:
         assert folder.lock is not None
-        self._log = folder.log
+        self._log, self._is_killed = folder.log, False
         folder.data.mkdir(0o700, exist_ok=True)
         command = [
             *(program, "--quiet", "--dbpath", str(folder.data), "--replSet", identity.replica_set),
@@ -133,6 +133,8 @@ class Server:
         """Why it has ended; empty while it runs."""
         if (code := self._process.poll()) is None:
             return ""
+        if self._is_killed:
+            return "its server was ended, so that another one becomes primary"
         log = self._log_since_start()
         if os.strerror(errno.ENOSPC) in log:
             return full_disk(self._log.parents[1])
@@ -158,6 +160,7 @@ class Server:
 
     def kill(self) -> None:
         """Silence it at once, without waiting for its disk. Any thread may call this."""
+        self._is_killed = True
         self._process.kill()
 
     def _log_since_start(self) -> str:

@@ -162,6 +162,13 @@ def test_a_starved_primary_makes_room_only_for_a_majority_that_is_well(starved, 
     assert rules.is_only_starved("a", replicas, offered) is steps_down
 
 
+def test_a_primary_that_hears_no_other_server_is_replaceable_while_their_nodes_live():
+    blocked = [THREE[0], replica("b", SILENT), replica("c", SILENT)]
+    assert rules.is_replaceable("a", blocked, offers("abc"))
+    assert not rules.is_replaceable("a", blocked, offers("ab"))
+    assert not rules.is_replaceable("b", THREE, offers("abc"))
+
+
 @pytest.mark.parametrize(
     ("replicas", "held_s", "is_clogged"),
     [
