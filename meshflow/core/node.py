@@ -47,6 +47,7 @@ from meshflow.protocol.events import (
     MemberJoined,
     MemberLeft,
     OutdatedRefused,
+    Refuted,
 )
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import value_key
@@ -545,6 +546,8 @@ class Node:
             match effect.event:
                 case OutdatedRefused(member=member):
                     self._refused[member.host] = member, now
+                case Refuted():
+                    self._runs.doubt()
                 case MemberJoined(member=member):
                     self._refused.pop("" if member.is_keeper else member.host, None)
                     self._runs.node_joined(member.id, now)

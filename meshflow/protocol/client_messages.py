@@ -113,7 +113,7 @@ class NodeStatus(Struct, tag=24):
     wall_at: float = 0.0
     """The wall clock of the node when it sent this; 0: unknown."""
     is_behind: bool = False
-    """Whether it sends no jobs of its runs, because more than `max_backlog` entries of a log wait for the store."""
+    """Whether it sends no jobs of its runs, because it waits for the store to write a log."""
     calls: tuple[OpenCalls, ...] = ()
     """The calls of the clients that report to this node."""
     booked: tuple[tuple[Attempt, str, bool], ...] = ()

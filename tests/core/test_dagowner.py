@@ -74,6 +74,17 @@ def test_owner_is_behind_while_log_backlog_exceeds_limit() -> None:
     assert is_behind == [False, True, False]
 
 
+def test_owner_in_doubt_is_behind_until_a_later_append_has_succeeded() -> None:
+    driven = DrivenDag(dag("a b c"))
+    driven.log.add(Noted("before"))
+    driven.log.flush(0.0)
+    driven.owner.doubt()
+    driven.owner.logged(*driven.log.answered([True]), 0.0)
+    assert driven.owner.is_behind
+    driven.write()
+    assert not driven.owner.is_behind
+
+
 def test_only_tasks_without_parents_get_the_data_that_the_run_was_given() -> None:
     driven = DrivenDag(dag("a b", "a>b"), ended(0), initial=Value(b"given"))
     jobs = [

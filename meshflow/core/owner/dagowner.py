@@ -21,6 +21,7 @@ Invariants:
     have killed.
 12. A task whose node does not know of its attempt waits until the log contains the loss. Another owner may have
     completed it, while this one was cut off.
+13. After others have taken this node for dead, no job is sent until an append shows that it is still the owner.
 """
 
 import math
@@ -153,6 +154,8 @@ class DagOwner:
         """The number of tasks that the log contains (invariant 5)."""
         self._receipts = Receipts()
         self._takeover = TakeoverInquiry()
+        self._doubted_count = 0
+        """The number of answers of the store for which all jobs wait (invariant 13)."""
         self._disowned: dict[int, None] = {}
         """The tasks that wait for the log (invariant 12)."""
         self._cancelled: dict[Attempt, None] = {}
@@ -294,8 +297,14 @@ class DagOwner:
 
     @property
     def is_behind(self) -> bool:
-        """Whether so many entries wait for the store that no more jobs may be sent."""
-        return self.log.backlog_count > self._settings.max_backlog
+        """Whether no more jobs may be sent before the store has written the log."""
+        return self.log.backlog_count > self._settings.max_backlog or self._doubted_count > 0
+
+    def doubt(self) -> None:
+        """Another node may have taken the run (invariant 13)."""
+        if not self.fold.is_done:
+            self._doubted_count = 1 + self.log.is_appending
+            self.log.add(checks_ownership=True)
 
     @property
     def is_long(self) -> Callable[[int], bool] | None:
@@ -353,6 +362,7 @@ class DagOwner:
     def logged(self, batch: Batch | None, effects: Sequence[Effect], now: float) -> list[Effect]:
         """The log contains `batch`, for which `effects` have waited. Returns those that are still right, to be
         performed now."""
+        self._doubted_count = max(0, self._doubted_count - 1)
         released: list[Effect] = []
         for effect in effects:
             match effect:
