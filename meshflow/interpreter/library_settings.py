@@ -14,7 +14,7 @@ from functools import cache
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from meshflow.interpreter import early_loggers, process_environment, user_code
+from meshflow.interpreter import early_loggers, outline, process_environment, user_code
 from meshflow.interpreter.wrapping import wrap
 
 Values = Mapping[str, Any]
@@ -107,7 +107,7 @@ def _read_filters(module: Any) -> Values:
     own = [
         (action, _text(message), category.__module__, category.__name__, _text(where), line)
         for each in module.filters
-        if id(each) not in _import_filters
+        if id(each) not in _import_filters and each is not outline.QUIET
         for action, message, category, where, line in [each]
     ]
     is_reset = bool(_initial_filters) and not any(each in module.filters for each in _initial_filters)
