@@ -9,7 +9,9 @@ from typing import Any, Self, Unpack
 
 from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount
 from meshflow.containers.running import find_runtime, run_container
+from meshflow.containers.runtimes import is_path, reads_variable
 from meshflow.errors import UsageError, WorkflowError
+from meshflow.fingerprints.reach import Reach
 from meshflow.models import job_needs
 from meshflow.models.job_needs import PerElement
 from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
@@ -112,6 +114,12 @@ class ContainerTask(CommandStep):
     def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all steps. Its limits do not count."""
         return super().fingerprint_parts() | {"_memory_bytes": None, "_cpus": None}
+
+    def _command_reach(self) -> Reach | None:
+        if not self.has_declared_inputs_only:
+            return None
+        is_relative = self._workspace is not None and not os.path.isabs(self._workspace)
+        return Reach(reads_variable, is_relative or is_path(self._image or self.flow_image or ""), False)
 
     @property
     def _vars(self) -> dict[str, object]:

@@ -62,6 +62,12 @@ DOCKER_INFO_COMMAND = (
 them, and `root` if it runs without root's rights."""
 
 
+def reads_variable(name: str) -> bool:
+    """Whether a runtime follows this environment variable, or hands it on to its containers."""
+    prefixes = ("APPTAINER", "SINGULARITY", "DOCKER", "PODMAN", "CONTAINER")
+    return name in ("PATH", "HOME") or name.startswith(prefixes) or name.lower().endswith("_proxy")
+
+
 def is_path(image: str) -> bool:
     """Whether an image is a file or a folder, which only apptainer can run."""
     return image.startswith(("/", "./", "../")) or image.endswith(".sif")

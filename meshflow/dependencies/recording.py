@@ -20,7 +20,7 @@ from pathlib import PurePath
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
-from meshflow.system.file_times import latest_ns
+from meshflow.system.file_times import is_since, latest_ns
 
 REFERENCED = "named"
 """The state of a file that compiled code may read or write, until the attempt has ended."""
@@ -36,8 +36,6 @@ _MIN_PREFIX = 3
 _MAX_FILES_PER_FOLDER = 5000
 """More files of one folder are replaced by their tree."""
 _MAX_DEPENDENCIES = 100_000
-_TICK_NS = 10_000_000
-"""The clock that sets the times of files may be so much behind."""
 
 _CHANGES = (Kind.SET, Kind.PUSH)
 
@@ -119,7 +117,7 @@ class Recording:
 
     def _mark_if_recent(self, name: str, path: str) -> None:
         found = states.status_of(path)
-        if found is not None and self._is_recent(found) and self.started_ns - _TICK_NS <= found.st_ctime_ns:
+        if found is not None and self._is_recent(found) and is_since(found.st_ctime_ns, self.started_ns):
             self._recent[name] = None
 
     def add_write(self, path: str) -> None:
@@ -236,7 +234,7 @@ class Recording:
         """Whether it may have changed since the attempt has started."""
         if found is None or found.st_ctime_ns > time.time_ns():
             return False
-        return self.started_ns - _TICK_NS <= latest_ns(found.st_ctime_ns)
+        return is_since(latest_ns(found.st_ctime_ns), self.started_ns)
 
     def _program_dependencies(self) -> Iterator[Dependency]:
         created = (entry.path for folder in self._folders for entry in states.entries_of(folder))

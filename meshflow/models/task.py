@@ -11,6 +11,7 @@ from enum import IntEnum
 from typing import Any, Protocol, Unpack
 
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
+from meshflow.fingerprints.reach import Reach
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
@@ -381,6 +382,10 @@ class BaseTask:
     def reachable_values(self, datasets: Iterable[TaskData]) -> Sequence[object]:
         """The values among which may be paths that compiled code or a program opens unseen."""
         return (vars(self), *[[*each.data.values()] for each in datasets])
+
+    def _command_reach(self) -> Reach | None:
+        """For a task that only runs programs: what gets to these. None: it runs Python of the user."""
+        return None
 
     def receipt_parts(self) -> dict[str, object] | None:
         """For a task whose results are kept beside its files: the parts of its fingerprint that count there."""

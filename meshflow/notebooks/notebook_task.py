@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any, BinaryIO, Unpack
 
 from meshflow.config.texts import read_text
+from meshflow.containers.runtimes import is_path, reads_variable
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
+from meshflow.fingerprints.reach import Reach
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -137,6 +139,15 @@ class NotebookTask(Step):
         return super().fingerprint_parts() | {
             "notebook": _code_cells(Path(self._workspace or "").absolute() / self._notebook)
         }
+
+    def _command_reach(self) -> Reach | None:
+        """The kernel is a process of its own. On the node, it has all variables."""
+        if not self.has_declared_inputs_only:
+            return None
+        starts_in_folder = not self.has_files and not os.path.isabs(self._workspace or "")
+        if self._image is not None:
+            return Reach(reads_variable, starts_in_folder or is_path(self._image), False)
+        return Reach(lambda name: name not in self._env, starts_in_folder, True)
 
     def check(self, names: Collection[str]) -> None:
         """As `Step.check`, including the placeholders of the output."""

@@ -12,7 +12,12 @@ from meshflow.system.file_systems import is_local
 
 TICK_S, COARSE_TICK_S = 0.1, 2.1
 
+STEP_TICK_S = 0.025
+"""The longest tick of a good disk with little margin, for files that a step waits for."""
+
 _NS = 10**9
+_LAG_NS = 10_000_000
+"""The clock that sets the times of files may be so much behind."""
 
 
 def is_whole(changed_ns: int) -> bool:
@@ -25,6 +30,11 @@ def latest_ns(changed_ns: int) -> int:
     return changed_ns + is_whole(changed_ns) * (1 if changed_ns // _NS % 2 else 2) * _NS
 
 
+def is_since(changed_ns: int, moment_ns: int) -> bool:
+    """Whether this time is that of the moment or a later one. With `latest_ns`: whether the change may be."""
+    return moment_ns - _LAG_NS <= changed_ns
+
+
 def unsettled_s(path: str, changed_ns: int, tick_s: float = TICK_S) -> float:
     """For how long a change may still leave the file with this ctime. `tick_s` is the tick of a good disk."""
     age_s = time.time() - changed_ns / _NS
@@ -35,6 +45,11 @@ def unsettled_s(path: str, changed_ns: int, tick_s: float = TICK_S) -> float:
     elif not is_local(path):
         tick_s = COARSE_TICK_S
     return max(0.0, tick_s - age_s)
+
+
+def coarse_unsettled_s(changed_at: float) -> float:
+    """The same for a file of a server that tells only this time."""
+    return max(0.0, changed_at + COARSE_TICK_S - time.time())
 
 
 def wait(rest_s: float) -> None:

@@ -17,6 +17,7 @@ from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM, strsignal
 from typing import IO, TypeAlias, Unpack
 
 from meshflow.errors import WorkflowError
+from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
@@ -154,6 +155,12 @@ class BashTask(BaseTask):
         if failure is not None:
             raise WorkflowError(failure)
         return Action(data)
+
+    def _command_reach(self) -> Reach | None:
+        callbacks = self._callback_process, self._callback_end, self._callback_stdout, self._callback_stderr
+        if type(self) is not BashTask or self._has_callbacks or any(map(callable, (*callbacks, *self.params.values()))):
+            return None
+        return Reach(lambda _: self.params.env is None, not str(self.params.cwd).startswith("/"), False)
 
     def _evaluate(self, data: MultiTaskData, store: DataStoreDocument) -> TaskParameters:
         params = self.params.eval(data, store, exclude=["command"])

@@ -16,6 +16,7 @@ from typing import Unpack
 from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
+from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.protocol.profile import ACTIVATED
@@ -97,6 +98,15 @@ class ShellTask(CommandStep):
     def node_variables(self) -> list[str]:
         """The names of the inherited variables on which its result depends."""
         return [name for name in self._inherit if name not in self._env and not is_of_host(name)]
+
+    def _command_reach(self) -> Reach | None:
+        if not self.has_declared_inputs_only:
+            return None
+        used = self.value_names
+        names = {*THREAD_VARIABLES, *INHERITED, *self._inherit, *_OF_SRUN} - self._env.keys()  # See `_executing`.
+        if "java" in used:
+            names.add("JAVA_HOME")
+        return Reach(names.__contains__, not self.has_files and not os.path.isabs(self._cwd or ""), "python" in used)
 
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:

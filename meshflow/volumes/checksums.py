@@ -21,9 +21,6 @@ from meshflow.system import file_times
 LARGE_BYTES = 1 << 20
 """Reading a smaller file costs little more than reading a note."""
 
-_TICK_S = 0.025
-"""The longest tick of a good disk, with little margin, because steps wait for it."""
-
 _BLOCK_BYTES = 1 << 18
 _MAX_REMEMBERED = 50_000
 
@@ -71,9 +68,9 @@ def stamp_of(found: Mapping[str, Any]) -> str:
 def unsettled_s(found: Mapping[str, Any]) -> float:
     """For how long a change of this file may still leave its stamp as it is."""
     if "ctime_ns" in found:
-        return file_times.unsettled_s(found["name"], found["ctime_ns"], _TICK_S)
+        return file_times.unsettled_s(found["name"], found["ctime_ns"], file_times.STEP_TICK_S)
     if isinstance(found.get("mtime"), datetime) and not found.get("ETag"):
-        return max(0.0, float(found["mtime"].timestamp()) + file_times.COARSE_TICK_S - time.time())
+        return file_times.coarse_unsettled_s(found["mtime"].timestamp())
     return 0.0
 
 
