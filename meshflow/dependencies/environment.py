@@ -4,11 +4,12 @@ import os
 import re
 from hashlib import blake2b
 
+from meshflow.interpreter.process_environment import OF_HOST
 from meshflow.protocol.dependencies import ABSENT, DIGITS, Dependency, Kind
 
 is_of_host = re.compile(
-    "PATH|HOME|LANG|TMPDIR|TMP|TEMP|PWD|USER|LOGNAME|HOST|HOSTNAME|SHELL|TERM|DISPLAY|JOB_ID|.*_NUM_THREADS"
-    "|.*_VISIBLE_DEVICES|(?:LC|XDG|SSH|SLURM|PBS|LSB|SGE|MESHFLOW|LIGHTFLOW)_.*"
+    f"{OF_HOST}|LANG|TMP|TEMP|HOST|SHELL|TERM|JOB_ID|.*_NUM_THREADS|.*_VISIBLE_DEVICES"
+    "|(?:LC|SSH|SLURM|PBS|LSB|SGE|LIGHTFLOW)_.*"
 ).fullmatch
 """Such a variable tells where a task runs, and does not count."""
 

@@ -9,6 +9,7 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
 _MAX_OBJECTS = 20_000
@@ -84,9 +85,4 @@ def _is_user_class(kind: type) -> bool:
 
 def _function_references(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-    codes = [function.__code__]
-    for code in codes:
-        codes += (each for each in code.co_consts if isinstance(each, CodeType))
-        for value in map(function.__globals__.get, code.co_names):
-            is_own_module = type(value) is ModuleType and not is_installed(file_of(value) or __file__)
-            yield from map(vars(value).get, code.co_names) if is_own_module else (value,)
+    yield from (table[name] for table, name in user_code.used_globals(function))

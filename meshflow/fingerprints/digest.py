@@ -485,7 +485,7 @@ def _globals(namespace: Mapping[str, object], names: Sequence[str]) -> list[tupl
 @functools.lru_cache(maxsize=1024)
 def _global_references(code: CodeType) -> tuple[tuple[str, list[str]], ...]:
     """The names of globals in the code. Each comes with the chain of attributes that the code reads from it."""
-    return tuple(_scan_global_references(code))
+    return tuple(each for part in byte_code.nested(code) for each in _scan_global_references(part))
 
 
 def _scan_global_references(code: CodeType) -> Iterator[tuple[str, list[str]]]:
@@ -499,9 +499,6 @@ def _scan_global_references(code: CodeType) -> Iterator[tuple[str, list[str]]]:
             name, attributes = "", []
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "DELETE_GLOBAL"):
             name = instruction.argval
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _scan_global_references(each)
 
 
 # --- what is installed ---

@@ -9,22 +9,27 @@ from pathlib import Path
 from types import ModuleType
 
 from meshflow.fingerprints.fingerprint import Context
+from meshflow.interpreter import outline
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.user_code import source_of
 from meshflow.system import file_times
 
-_STATEMENT = re.compile(
+_NOT_AT_IMPORT = (b"if __name__", b"if TYPE_CHECKING", b"if typing.TYPE_CHECKING")
+
+_PROSE = re.compile(
     rb"^(?!(?:def|class|async|import|from)\b|if (?:__name__|(?:typing\.)?TYPE_CHECKING)|\w+ *(?::|= ))"
-    rb"(?:(?:if|elif|for|while|with|del) |try:|[A-Za-z_]\w*[.(\[]).*(?:\n(?:[ \t)\]}].*|else:.*|except.*|$))*",
+    rb"(?:(?:if|elif|for|while|with|del) |[A-Za-z_]\w*[.(\[]).*(?:\n(?:[ \t)\]}].*|else:.*|except.*|$))*",
     re.MULTILINE,
 )
-"""A statement at the top of a module that is there for its effect."""
+"""Lines of a long text, such as a docstring, that look like a statement. They have no effect, but the digests of stored
+results contain them."""
 _WORD = re.compile(rb"[A-Za-z_]\w*")
 
 
 def side_effects_context(modules: Iterable[ModuleType]) -> Context:
-    """What these modules of the user do to others when they are imported, as in `np.seterr(all="raise")`. No function
-    refers to this, so it counts for all tasks."""
+    """What these modules of the user do to others when they are imported, as in `plugins.register("a")`. No function
+    refers to this, so it counts for all tasks. Known settings of libraries count by their values, however they are made
+    (`sources/state/settings.py`)."""
     found: dict[str, object] = {}
     for module in modules:
         with suppress(OSError):
@@ -40,6 +45,23 @@ def side_effects_context(modules: Iterable[ModuleType]) -> Context:
 @lru_cache(maxsize=4096)
 def _statements(file: str, *_state: int) -> tuple[Sequence[bytes], Sequence[str]]:
     source = Path(file).read_bytes() if file.endswith(".py") else b""
-    lines = (line.partition(b"  #")[0].rstrip() for each in _STATEMENT.findall(source) for line in each.splitlines())
+    lines = (line.partition(b"  #")[0].rstrip() for line in _lines_with_effect(source))
     statements = [line for line in lines if line and not line.lstrip().startswith(b"#")]
     return statements, [word.decode() for word in dict.fromkeys(_WORD.findall(b" ".join(statements)))]
+
+
+def _lines_with_effect(source: bytes) -> list[bytes]:
+    """All lines, if the source is not understood."""
+    lines, parsed = source.splitlines(), outline.of_text(source)
+    if not parsed.is_understood:
+        return lines
+    found: list[bytes] = []
+    end = 0  # Statements may share a line.
+    for span, is_for_effect in parsed.top_level:
+        if is_for_effect and not lines[span.start].startswith(_NOT_AT_IMPORT):
+            found += lines[max(span.start, end) : span.stop]
+            end = span.stop
+        elif len(span) > 1:
+            for prose in _PROSE.findall(b"\n".join(lines[span.start + 1 : span.stop])):
+                found += prose.splitlines()
+    return found

@@ -13,7 +13,7 @@ from hashlib import blake2b
 from types import CodeType
 from typing import Any
 
-from meshflow.interpreter import annotations
+from meshflow.interpreter import annotations, outline
 
 _LOADS = frozenset(dis.hasconst)
 _STORE = bytes([dis.opmap["STORE_NAME"]])
@@ -32,6 +32,14 @@ _READERS = frozenset(
 _AT_NAME = re.compile(r"(?<!\w)@(\w+)")
 _NAMES = frozenset(("__name__", "__qualname__"))
 """Code that mentions one of these names may use the names of functions."""
+
+
+def nested(code: CodeType) -> Iterator[CodeType]:
+    """This code, and all code within it."""
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from nested(each)
 
 
 def parts(code: CodeType) -> tuple[tuple[object, ...], list[object]]:
@@ -89,9 +97,8 @@ def _annotations(value: Any) -> Any:
 @lru_cache(maxsize=1024)
 def query_variables(code: CodeType) -> tuple[str, ...]:
     """The variables that texts in the code name for pandas, as in `query("x > @LIMIT")`."""
-    texts = (_AT_NAME.findall(each) for each in code.co_consts if isinstance(each, str) and "@" in each)
-    inner = (query_variables(each) for each in code.co_consts if isinstance(each, CodeType))
-    return tuple(name for names in (*texts, *inner) for name in names)
+    texts = (each for part in nested(code) for each in part.co_consts if isinstance(each, str) and "@" in each)
+    return tuple(name for text in texts for name in _AT_NAME.findall(text))
 
 
 def reads_names(code: CodeType) -> bool:
@@ -101,38 +108,29 @@ def reads_names(code: CodeType) -> bool:
 
 def mentions(code: CodeType, names: frozenset[str]) -> bool:
     """Whether the code, or code within it, has one of these names."""
-    return not names.isdisjoint(code.co_names) or any(
-        mentions(each, names) for each in code.co_consts if isinstance(each, CodeType)
-    )
+    return any(not names.isdisjoint(part.co_names) for part in nested(code))
 
 
 @lru_cache(maxsize=256)
 def digest_of_source(source: bytes) -> bytes:
     """A digest of a module without comments, and without docstrings and annotations of functions, unless the code reads
     them."""
-    with suppress(SyntaxError, ValueError, RecursionError):
-        source = ast.dump(_strip_documentation(source)).encode("utf-8", "backslashreplace")
+    if (tree := outline.parse(source)) is not None:
+        if not any(name.encode() in source for name in _READERS):
+            _strip_documentation(tree)
+        with suppress(RecursionError, ValueError):
+            source = ast.dump(tree).encode("utf-8", "backslashreplace")
     return blake2b(source, digest_size=16).digest()
 
 
-def _strip_documentation(source: bytes) -> ast.Module:
-    tree = ast.parse(source)
-    is_read = any(name.encode() in source for name in _READERS)
-    for node in () if is_read else ast.walk(tree):
-        match node:
-            case ast.FunctionDef() | ast.AsyncFunctionDef():
-                node.returns = None
-                for each in _arguments(node.args):
+def _strip_documentation(tree: ast.Module) -> None:
+    for node in outline.statements([tree]):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            node.returns = None
+            for each in ast.iter_child_nodes(node.args):
+                if isinstance(each, ast.arg):
                     each.annotation = None
-            case ast.Module() | ast.ClassDef():
-                pass
-            case _:
-                continue
+        elif not isinstance(node, ast.Module | ast.ClassDef):
+            continue
         if ast.get_docstring(node, clean=False) is not None:
-            node.body = node.body[1:] or [ast.copy_location(ast.Pass(), node.body[0])]
-    return tree
-
-
-def _arguments(arguments: ast.arguments) -> Iterator[ast.arg]:
-    yield from (*arguments.posonlyargs, *arguments.args, *arguments.kwonlyargs)
-    yield from filter(None, (arguments.vararg, arguments.kwarg))
+            node.body = node.body[1:] or [ast.Pass()]

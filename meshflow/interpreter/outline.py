@@ -11,9 +11,12 @@ import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from importlib.util import decode_source
-from typing import Any, NamedTuple
+from io import BytesIO
+from operator import itemgetter
+from tokenize import detect_encoding
+from typing import Any, Literal, NamedTuple
 
+from meshflow.config.texts import to_source
 from meshflow.system import file_times
 
 QUIET = ("ignore", None, Warning, re.compile("<outline>"), 0)
@@ -42,6 +45,41 @@ class Import(NamedTuple):
         return [module, *(inside + name for name in self.names if name != "*")]
 
 
+class Effect(NamedTuple):
+    """An assignment to an attribute or item, a call whose result is dropped, or a decorator."""
+
+    kind: Literal["assignment", "call", "decorator"]
+    target: "Target"
+    line: int
+    is_top: bool
+
+
+class Target(NamedTuple):
+    """The dotted name with which an expression begins: `a.b` of `a.b[0].c`."""
+
+    names: tuple[str, ...]
+    """Empty: it begins otherwise."""
+    then: str = ""
+    """The bracket that follows it, if any."""
+
+
+class SetVariable(NamedTuple):
+    """A variable of the environment that is set, or given a default."""
+
+    name: str
+    constant: str | None
+    """Its value, if this is a constant that is set at the top level."""
+
+
+class Definitions(NamedTuple):
+    """The names that a source binds."""
+
+    constants: dict[tuple[bool, str], list[object]]
+    """What is assigned to each name, by whether this is within a block. `...`: it is no constant of one line."""
+    functions: set[str]
+    declared_global: set[str]
+
+
 class Outline:
     """The facts about one source."""
 
@@ -66,6 +104,8 @@ class Outline:
         """The same for all nodes."""
         for statement in self.body(*words):
             yield from ast.walk(statement)
+
+    # --- imports ---
 
     @cached_property
     def _import_statements(self) -> list[tuple[ast.Import | ast.ImportFrom, bool]]:
@@ -95,14 +135,14 @@ class Outline:
 
     @cached_property
     def aliases(self) -> dict[str, str]:
-        """The full names of what the imports bind, if they differ: `{"np": "numpy"}`."""
+        """The full names of what the imports bind: `{"np": "numpy"}`. Those at the top level have priority."""
         found = {}
-        for node, _ in self._import_statements:
+        for node, _ in sorted(self._import_statements, key=itemgetter(1)):
             for each in node.names:
                 if isinstance(node, ast.ImportFrom):
                     found[each.asname or each.name] = f"{node.module or ''}.{each.name}"
-                elif each.asname:
-                    found[each.asname] = each.name
+                else:
+                    found[each.asname or each.name] = each.name
         return found
 
     def full_name(self, node: ast.AST) -> str:
@@ -120,6 +160,18 @@ class Outline:
         called = (self.full_name(each.func) for each in self.nodes(*_RUNNERS) if isinstance(each, ast.Call))
         harmless = ("importlib.metadata.", "importlib.resources.")
         return any(name.partition(".")[0] in _RUNNERS and not name.startswith(harmless) for name in called)
+
+    # --- expressions ---
+
+    @cached_property
+    def names(self) -> set[str]:
+        """The full names of all that it mentions."""
+        return {self.full_name(each) for each in self.nodes() if isinstance(each, ast.Name | ast.Attribute)}
+
+    def mentions(self, *ends: str) -> bool:
+        """Whether one of its `names` ends with one of these dotted names."""
+        likely = tuple(f".{end}" for end in ends if end.rpartition(".")[2] in self.text)
+        return bool(likely) and any(f".{name}".endswith(likely) for name in self.names)
 
     @cached_property
     def texts(self) -> list[str]:
@@ -143,6 +195,121 @@ class Outline:
                         found.append(name)
         return found
 
+    @cached_property
+    def set_variables(self) -> list[SetVariable]:
+        """Those among the `variables` that it sets."""
+        found = []
+        for node in self.nodes("environ"):
+            match node:
+                case (
+                    ast.Assign(targets=[ast.Subscript(value=owner, slice=ast.Constant(value=str(name)))], value=value)
+                    | ast.Call(
+                        func=ast.Attribute(value=owner, attr="setdefault"), args=[ast.Constant(value=str(name)), value]
+                    )
+                ) if self.full_name(owner).endswith("environ"):
+                    constant = _constant(value) if node.col_offset == 0 else None
+                    found.append(SetVariable(name, constant if isinstance(constant, str) else None))
+        return found
+
+    @cached_property
+    def written(self) -> set[str]:
+        """The last names of what a function or a loop may change in place, as an array."""
+        found: set[str] = set()
+        for node in self.nodes():
+            match node:
+                case (
+                    ast.Subscript(value=target, ctx=ast.Store())
+                    | ast.AugAssign(target=target)
+                    | ast.Call(func=ast.Attribute(value=target, attr="fill" | "sort" | "put"))
+                ) if node.col_offset:
+                    found.update(_target(target).names[-1:])
+                case (
+                    ast.keyword(arg="out", value=target)
+                    | ast.Call(func=ast.Name(id="copyto") | ast.Attribute(attr="copyto"), args=[target, *_])
+                ):
+                    found.update(_target(target).names[-1:])
+        return found
+
+    # --- statements ---
+
+    @cached_property
+    def definitions(self) -> Definitions:
+        """Those at any depth."""
+        found = Definitions({}, set(), set())
+        for node in statements(self.body()):
+            match node:
+                case (
+                    ast.Assign(targets=[ast.Name(id=name), *_], value=value)
+                    | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr() as value)
+                ):
+                    constant = _constant(value) if node.lineno == node.end_lineno else ...
+                    found.constants.setdefault((node.col_offset > 0, name), []).append(constant)
+                case ast.FunctionDef():
+                    found.functions.add(node.name)
+                case ast.Global():
+                    found.declared_global.update(node.names)
+        return found
+
+    @cached_property
+    def effects(self) -> list[Effect]:
+        """Those outside its functions, except `main`."""
+        return [*_effects(self.body(), is_top=True)]
+
+    @cached_property
+    def top_level(self) -> list[tuple[range, bool]]:
+        """The indexes of the lines of each statement at the top level, and whether it is there for its effect."""
+        return [(range(each.lineno - 1, each.end_lineno or 0), _is_for_effect(each)) for each in self.body()]
+
+
+_UNREADABLE = Outline(None)
+
+
+def _is_for_effect(node: ast.stmt) -> bool:
+    """Definitions, imports and assignments to names are not. Neither is `try`, which mostly guards an import."""
+    match node:
+        case ast.Assign(targets=[target, *_]) | ast.AugAssign(target=target) | ast.AnnAssign(target=target):
+            return any(isinstance(each, ast.Attribute | ast.Subscript) for each in ast.walk(target))
+        case ast.Expr():
+            return any(isinstance(each, ast.Call | ast.Attribute | ast.Subscript) for each in ast.walk(node))
+    return isinstance(node, ast.If | ast.For | ast.While | ast.With | ast.Delete)
+
+
+def _effects(body: Iterable[ast.AST], *, is_top: bool) -> Iterator[Effect]:
+    for node in body:
+        match node:
+            case ast.Assign() | ast.AugAssign():
+                for each in node.targets if isinstance(node, ast.Assign) else [node.target]:
+                    if isinstance(each, ast.Attribute | ast.Subscript):
+                        yield Effect("assignment", _target(each), each.lineno, is_top)
+            case ast.Expr(value=ast.Call(func=called)):
+                yield Effect("call", _target(called), called.lineno, is_top)
+            case ast.FunctionDef(decorator_list=[_, *_]) | ast.ClassDef():
+                for each in node.decorator_list:
+                    called = each.func if isinstance(each, ast.Call) else each
+                    yield Effect("decorator", _target(called), each.lineno, is_top)
+            case ast.FunctionDef(name="main") | ast.If() | ast.For() | ast.With() | ast.Try():
+                yield from _effects(ast.iter_child_nodes(node), is_top=False)
+
+
+def _target(node: ast.expr) -> Target:
+    match node:
+        case ast.Name(id=name):
+            return Target((name,))
+        case ast.Attribute(value=owner, attr=name):
+            found = _target(owner)
+            return Target((*found.names, name)) if found.names and not found.then else found
+        case ast.Subscript(value=owner) | ast.Call(func=owner):
+            found = _target(owner)
+            return Target(found.names, found.then or ("(" if isinstance(node, ast.Call) else "["))
+    return Target(())
+
+
+def _constant(node: ast.expr) -> object:
+    try:
+        return ast.literal_eval(node)
+    except (ValueError, TypeError):
+        return ...
+
 
 def statements(body: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """These statements and all within them, in the order of the text."""
@@ -153,10 +320,13 @@ def statements(body: Iterable[ast.AST]) -> Iterator[ast.AST]:
                 yield from statements(getattr(node, block))
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=4096)
 def of_text(source: str | bytes) -> Outline:
     """The outline of a text, or of the content of a file."""
-    return _of_source(source)
+    try:
+        return Outline(source if isinstance(source, str) else _decode(source))
+    except (SyntaxError, ValueError, LookupError):  # Its encoding is unknown.
+        return _UNREADABLE
 
 
 def of_file(path: str) -> Outline:
@@ -164,30 +334,34 @@ def of_file(path: str) -> Outline:
     try:
         return _of_file(path, file_times.identity(path, os.stat(path)))
     except (OSError, ValueError):
-        return Outline(None)
+        return _UNREADABLE
 
 
-@lru_cache(maxsize=8192)
+@lru_cache(maxsize=4096)
 def _of_file(path: str, identity: object) -> Outline:
     with open(path, "rb") as file:
-        return _of_source(file.read())
+        return of_text(file.read())
 
 
-def _of_source(source: str | bytes) -> Outline:
-    try:
-        return Outline(source if isinstance(source, str) else decode_source(source))
-    except (SyntaxError, ValueError, LookupError):  # It is not in the encoding that it declares.
-        return Outline(None)
+def _decode(data: bytes) -> str:
+    """Python accepts bytes of other encodings in comments."""
+    if isinstance(source := to_source(data), str):
+        return source
+    encoding, _ = detect_encoding(BytesIO(data[:1000].decode(errors="replace").encode()).readline)
+    return data.decode(encoding, "replace")
 
 
-@lru_cache(maxsize=8)
-def _parse(text: str) -> ast.Module | None:
+def parse(source: str | bytes) -> ast.Module | None:
+    """A new syntax tree; None: the source is no Python."""
     filters: Any = warnings.filters
     filters.insert(0, QUIET)
     try:
-        return ast.parse(text, "<outline>")
+        return ast.parse(source, "<outline>")
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         return None
     finally:
         with suppress(ValueError):  # Another thread has reset them.
             filters.remove(QUIET)
+
+
+_parse = lru_cache(maxsize=8)(parse)

@@ -9,8 +9,9 @@ import os
 import re
 import sys
 import time
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from types import FrameType
 from typing import Any, NamedTuple
@@ -27,6 +28,9 @@ _EXCLUDED_PREFIXES = (b"MESHFLOW_", b"PYTEST_CURRENT_TEST", b"MPLBACKEND=module:
 """Variables that begin with one of these are not passed to calls: the variables by which task processes recognize each
 other, the one that pytest sets for each test, and the one that lets a notebook draw in its own process."""
 
+OF_HOST = "HOME|USER|LOGNAME|HOSTNAME|PWD|DISPLAY|TMPDIR|PATH|(?:XDG|MESHFLOW)_.*"
+"""A pattern for the variables that describe a host. They are not taken to a node, and are no dependencies."""
+
 REMOVED = "MESHFLOW_REMOVED_VARIABLES"
 """Among the variables for tasks, this has the names of those that they must not have, joined by `=`."""
 
@@ -38,8 +42,8 @@ pinned_variables: dict[str, str] = {}
 
 _assignment_stack: list[set[bytes]] = []
 """For each script that is being imported, the variables that it has set, even to the values that they had."""
-_SET = r"""environ(?:\[["'](\w+)["']\] *=(?!=)|\.setdefault\(["'](\w+)["'])"""
-_ENV_FILE = r"""["']([^"'\n]*\.env[\w.]*)["']"""
+_DEFINITION = re.compile(rb"^\s*(?:export\s+)?(\w+)\s*=", re.MULTILINE)
+"""A line of a file for `dotenv`."""
 
 
 class ProcessEnvironment(NamedTuple):
@@ -83,14 +87,14 @@ def _assigned_by_program() -> set[bytes]:
     """The variables that the text of the program sets, and its files for `dotenv`. The shell may have given them the
     same values, but the node has another shell."""
     file = user_code.main_file()
-    text = user_code.text_of(file)
-    names = ["".join(each) for each in re.findall(_SET, text)]
-    if "load_dotenv" in text:
-        for name in (".env", *re.findall(_ENV_FILE, text)):
+    source = user_code.outline_of(file)
+    names = {os.fsencode(each.name) for each in source.set_variables}
+    if source.mentions("load_dotenv"):
+        for name in (".env", *(text for text in source.texts if ".env" in text)):
             for folder in (os.path.dirname(file), ""):
-                lines = user_code.text_of(os.path.join(folder, name))
-                names += re.findall(r"^\s*(?:export\s+)?(\w+)\s*=", lines, re.M)
-    return {*map(os.fsencode, names)}
+                with suppress(OSError, ValueError), open(os.path.join(folder, name), "rb") as opened:
+                    names.update(_DEFINITION.findall(opened.read().removeprefix(BOM_UTF8)))
+    return names
 
 
 @contextmanager

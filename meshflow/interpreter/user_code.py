@@ -2,13 +2,15 @@
 
 import linecache
 import os
-import re
 import sys
-from functools import lru_cache
+from contextlib import suppress
 from operator import is_
-from types import ModuleType
+from types import FunctionType, ModuleType
+from typing import Any
 
+from meshflow.interpreter import byte_code, outline
 from meshflow.interpreter.loaded_modules import file_of, is_installed
+from meshflow.interpreter.outline import Outline
 from meshflow.system import file_times
 
 script = ""
@@ -42,38 +44,42 @@ def main_file() -> str:
     return "" if is_installed(file) or file == "<stdin>" else file
 
 
-def matches(pattern: str) -> list[str]:
-    """The matches of a regular expression in the text of this code, as from `re.findall`."""
+def outline_of(file: str) -> Outline:
+    """The outline of the text that this process runs as `file`, which may be a cell."""
+    found = outline.of_file(source_of(file))
+    return found if found.is_readable else outline.of_text("".join(linecache.getlines(file)))
+
+
+def outlines() -> list[Outline]:
+    """The outlines of this code. The cells of a notebook are one text, because they share their imports."""
     files = [main_file(), *map(file_of, modules())]
-    found = [each for file in files if file.endswith(".py") for each in _matches(pattern, file, stamp_of(file))]
-    if not main_file():  # The cells of a notebook have no time.
-        cells = [each for name, each in [*linecache.cache.items()] if len(each) > 1 and not is_installed(name)]
-        found += [each for cell in cells if cell[1] is None for each in re.findall(pattern, "".join(cell[2]))]
+    found = [outline_of(file) for file in files if file.endswith(".py")]
+    if not main_file():
+        known = [each for name, each in [*linecache.cache.items()] if len(each) > 1 and not is_installed(name)]
+        cells = [outline.of_text("".join(each[2])) for each in known if each[1] is None]  # They have no time.
+        found.append(outline.of_text("\n".join(cell.text for cell in cells if cell.is_understood)))
     return found
 
 
 def uses_subclasses() -> bool:
     """Whether this code may look for the subclasses of a class."""
-    return bool(matches("__subclasses__"))
+    return any("__subclasses__" in each.text for each in outlines())
 
 
-@lru_cache(maxsize=8192)
-def _matches(pattern: str, file: str, stamp: object) -> list[str]:
-    return re.findall(pattern, text_of(file))
+def used_globals(function: FunctionType) -> list[tuple[dict[str, Any], str]]:
+    """The globals that a function mentions, also those of the user's modules that it uses; each as table and name."""
+    names = dict.fromkeys(name for code in byte_code.nested(function.__code__) for name in code.co_names)
+    values = [*map(function.__globals__.get, names)]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # It is empty.
+            values.append(cell.cell_contents)
+    own = [vars(each) for each in values if issubclass(type(each), ModuleType) and is_own(each)]
+    return [(table, name) for table in (function.__globals__, *own) for name in names if name in table]
 
 
 def source_of(file: str) -> str:
     """The file with the text that this process runs as `file`."""
     return stored_copies.get(file, file)
-
-
-def text_of(file: str) -> str:
-    """The source in a file; empty: it cannot be read."""
-    try:
-        with open(source_of(file), encoding="utf-8-sig", errors="replace") as opened:
-            return opened.read()
-    except OSError:
-        return ""
 
 
 def stamp_of(path: str) -> tuple[int, int]:

@@ -2,7 +2,6 @@
 
 import ast
 import dis
-import linecache
 from collections.abc import Collection
 from contextlib import suppress
 from functools import lru_cache
@@ -10,6 +9,7 @@ from types import CodeType, FrameType
 from typing import NamedTuple
 
 from meshflow.interpreter import user_code
+from meshflow.interpreter.outline import Outline
 
 _OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
 _PLAIN = (ast.Name, ast.Attribute, ast.Subscript, ast.Constant, ast.Dict, ast.Set, ast.Tuple, ast.List, ast.Load)
@@ -58,14 +58,14 @@ def searched_table(frame: FrameType) -> Collection[object]:
 @lru_cache(maxsize=64)
 def _lookups(code: CodeType) -> dict[int, CodeType]:
     """The expressions for the tables, by the offsets of the instructions that search them."""
-    tables = _tables(_source(code))
+    tables = _tables(user_code.outline_of(code.co_filename))
     return {2 * at: tables[span] for at, span in enumerate(code.co_positions()) if span in tables}
 
 
 @lru_cache(maxsize=16)
-def _tables(source: str) -> dict[tuple[int | None, ...], CodeType]:
+def _tables(source: Outline) -> dict[tuple[int | None, ...], CodeType]:
     found: dict[tuple[int | None, ...], CodeType] = {}
-    for node in _nodes(source):
+    for node in source.nodes():
         match node:
             case (
                 ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[table])
@@ -75,17 +75,6 @@ def _tables(source: str) -> dict[tuple[int | None, ...], CodeType]:
                 span = node.lineno, node.end_lineno, node.col_offset, node.end_col_offset
                 found[span] = compile(ast.Expression(table), "<table>", "eval")
     return found
-
-
-def _source(code: CodeType) -> str:
-    return user_code.text_of(code.co_filename) or "".join(linecache.getlines(code.co_filename))
-
-
-def _nodes(source: str) -> list[ast.AST]:
-    try:
-        return [*ast.walk(ast.parse(source))]
-    except (SyntaxError, ValueError):
-        return []
 
 
 def call_site(frame: FrameType | None, root: FrameType | None) -> CallSite:
@@ -109,7 +98,7 @@ def _try_statements(code: CodeType) -> list[TryStatement]:
     own = {line for _, _, line in code.co_lines()}
     return [
         TryStatement(_lines(each.body if each.handlers else []), _lines(each.finalbody))
-        for each in _nodes(_source(code))
+        for each in user_code.outline_of(code.co_filename).nodes()
         if isinstance(each, ast.Try | ast.TryStar)
         and not own.isdisjoint(_lines([each]))
         and each.lineno > code.co_firstlineno

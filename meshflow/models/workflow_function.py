@@ -17,11 +17,11 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial, update_wrapper
 from itertools import pairwise
-from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
+from types import FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
-from meshflow.interpreter import annotations
+from meshflow.interpreter import annotations, byte_code
 from meshflow.models.dag import Dag
 from meshflow.models.job_needs import NeedOptions, OfWorkflow, environment_name
 from meshflow.models.named_fields import resolve_field_types
@@ -183,9 +183,7 @@ def _checked_defaults(name: str, defaults: Mapping[str, Any]) -> Mapping[str, An
 
 def _referenced_values(function: Any) -> Iterator[Any]:
     """The global and enclosed values that a function uses, except for their `name`."""
-    codes = [function.__code__]
-    for code in codes:
-        codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+    for code in byte_code.nested(function.__code__):
         for used, then in pairwise(dis.get_instructions(code)):
             if used.opname == "LOAD_GLOBAL" and (then.opname, then.argval) != ("LOAD_ATTR", "name"):
                 yield function.__globals__.get(used.argval)

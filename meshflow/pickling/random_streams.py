@@ -13,6 +13,7 @@ Invariants:
 2. Without a seed, or without an identity, they come from the system.
 """
 
+import ast
 import copy
 import random
 import sys
@@ -28,6 +29,7 @@ from weakref import WeakSet
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.outline import Outline
 from meshflow.interpreter.wrapping import wrap
 from meshflow.moved import stored_as
 
@@ -39,8 +41,6 @@ _MAX_COUNTED = 4096
 
 _CHOSEN_TORCH_SEEDS = 1 << 40
 """torch takes 64 bits from the system. People choose smaller numbers."""
-_SEEDING = r"(?<![.\w])random\.seed\([^)]|from random import .*\bseed\b|\b(?:seed_everything|set_seed)\("
-"""`random` does not remember whether it was seeded, so for the time before `watch` only the text tells."""
 
 _LEAVES = frozenset((str, bytes, int, float, bool, complex, type(None), ModuleType))
 _STREAM_FLAG = 1 << 8 * _SEED_BYTES
@@ -208,9 +208,20 @@ def watch() -> None:
             wrap(module, path, after=lambda *_, **__: _counts.pop(id(module.default_generator), None))
 
     wrap(random, "Random.seed", after=on_seed)
-    _watch_global(random, is_seeded_already=bool(user_code.matches(_SEEDING)))
+    _watch_global(random, is_seeded_already=any(map(_seeds, user_code.outlines())))
     once_imported("numpy.random", watch_numpy)
     once_imported("torch", watch_torch)
+
+
+def _seeds(source: Outline) -> bool:
+    """`random` does not remember whether it was seeded, so for the time before `watch` only the text tells."""
+    for node in source.nodes("seed"):
+        if isinstance(node, ast.Call):
+            name = source.full_name(node.func)
+            is_direct = name == "random.seed" and bool(node.args or node.keywords)
+            if is_direct or name.rpartition(".")[2] in ("seed_everything", "set_seed"):
+                return True
+    return False
 
 
 def _watch_global(module: Any, *, is_seeded_already: bool) -> None:

@@ -15,13 +15,13 @@ from functools import lru_cache
 from importlib.machinery import ModuleSpec, all_suffixes
 from typing import NamedTuple
 
+from meshflow.interpreter import outline
 from meshflow.interpreter.installed_packages import version_in
 from meshflow.system.file_stamps import stamp
 
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
 _MODULE = re.compile(r"=[ \t]*([\w.]+)")
-_VERSION = re.compile(r"""^__version__[^=\n]*= *["']([^"'\n]+)""", re.MULTILINE)
 _COMMANDS = ("console_scripts", "gui_scripts")
 
 
@@ -59,13 +59,19 @@ def installed() -> Iterator[Distribution]:
 def version_of(package: str, folders: Sequence[str]) -> str:
     """The version of the package that would be imported from these folders, as its installer has noted it, or else as
     its text says; empty: it is unknown."""
-    for folder in folders if package.isidentifier() else ():
+    if not package.isidentifier():
+        return ""
+    for folder in folders:
         if not any(os.access(f"{folder}/{package}{end}", os.F_OK) for end in ("/__init__.py", *all_suffixes())):
             continue
         if noted := version_in(folder, package):
             return noted
-        found = _VERSION.search(_read_text(f"{folder}/{package}/__init__.py") + _read_text(f"{folder}/{package}.py"))
-        return found[1] if found else ""
+        for end in ("/__init__.py", ".py"):
+            constants = outline.of_file(f"{folder}/{package}{end}").definitions.constants
+            for version in constants.get((False, "__version__"), ()):
+                if isinstance(version, str):
+                    return version
+        break
     return ""
 
 

@@ -13,8 +13,9 @@ from contextlib import suppress
 from types import CodeType, FunctionType, ModuleType
 from typing import TypeGuard
 
+from meshflow.interpreter import byte_code, user_code
 from meshflow.interpreter.import_hooks import when_imported
-from meshflow.interpreter.loaded_modules import file_of, is_installed
+from meshflow.interpreter.loaded_modules import is_installed
 
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""
@@ -24,8 +25,6 @@ _STORE_ATTR, _IMPORT_NAME = dis.opmap["STORE_ATTR"], dis.opmap["IMPORT_NAME"]
 _ITEM = frozenset((dis.opmap["STORE_SUBSCR"], dis.opmap["DELETE_SUBSCR"]))
 _SETTERS = frozenset(("setattr", "modules"))
 _CHANGES = frozenset(("pop", "update", "setdefault", "clear"))
-
-_STANDARD = dis.__file__
 
 _HEAP_TYPE = 1 << 9
 
@@ -100,25 +99,12 @@ def _parts(code: Iterable[object]) -> Iterator[tuple[CodeType, dict[str, object]
             for cell in value.__closure__ or ():
                 with suppress(ValueError):  # It is empty.
                     worklist.append(cell.cell_contents)
-            for part in _nested(value.__code__):
-                yield part, value.__globals__
-                for found in map(value.__globals__.get, part.co_names):
-                    worklist += map(vars(found).get, part.co_names) if _is_own_module(found) else [found]
+            yield from ((part, value.__globals__) for part in byte_code.nested(value.__code__))
+            worklist += [table[name] for table, name in user_code.used_globals(value)]
         elif _is_mutable_class(value) and (
-            value.__module__ == "__main__" or _is_own_module(sys.modules.get(value.__module__))
+            value.__module__ == "__main__" or user_code.is_own(sys.modules.get(value.__module__))
         ):
             worklist += [each for each in vars(value).values() if isinstance(each, FunctionType)]
-
-
-def _is_own_module(value: object) -> TypeGuard[ModuleType]:
-    return isinstance(value, ModuleType) and not is_installed(file_of(value) or _STANDARD)
-
-
-def _nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _nested(each)
 
 
 def _assigned_attributes(code: CodeType) -> Iterator[str]:

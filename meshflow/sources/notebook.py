@@ -4,6 +4,7 @@ code.
 IPython is never imported here. If it is in use, it was imported already.
 """
 
+import ast
 import contextvars
 import linecache
 import os
@@ -13,6 +14,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import Any
+
+from meshflow.interpreter import outline, user_code
 
 _FRAME = re.compile(r'File "(.*)", line (\d+), in (.*)')
 """A frame in a traceback as text."""
@@ -106,9 +109,9 @@ def _frame(file: str, line: int, name: str, inner: TracebackType | None) -> Trac
 
 def _first_line(file: str, line: int, name: str) -> int:
     """The first line of the function that contains a running line. The search for its source begins there."""
-    begin = re.compile(rf"\s*(async\s+)?def\s+{re.escape(name)}\b")
-    lines = linecache.getlines(file)[:line]
-    return next((number for number in range(len(lines), 0, -1) if begin.match(lines[number - 1])), 1)
+    nodes = outline.statements(user_code.outline_of(file).body())
+    functions = [each for each in nodes if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return max((each.lineno for each in functions if each.name == name and each.lineno <= line), default=1)
 
 
 def _cell_name(running: Any, file: str) -> str:

@@ -10,9 +10,8 @@ For this reason a profile names only modules that are imported before any task r
 files may change the environment, the profile has no kind, so that nodes learn no further imports.
 """
 
-import linecache
+import ast
 import os
-import re
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
@@ -20,10 +19,12 @@ from hashlib import blake2b
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
+from meshflow.interpreter import outline, user_code
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
+from meshflow.interpreter.outline import Outline
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LongLivedPickler
 from meshflow.pickling.pickler import PROTOCOL
@@ -31,24 +32,18 @@ from meshflow.pickling.run_data import Output
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.software import Role
 from meshflow.protocol.structs import replace
-from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.snapshot import Snapshot, module_at
+from meshflow.sources.source_files import top_of
 
 _DIGEST_BYTES = 12
 
-_IMPORT = re.compile(r"^([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+import[ \t]*(\([^)]*|.*)|import[ \t]+([\w., \t]+))", re.M)
-_WORD = re.compile(r"\w+")
-_PREPARATION = re.compile(
-    r"^([ \t]*)[^#\n]*?(?:\benvironb?(?:\[.*\][ \t]*\+?=(?!=)|[ \t]*\|=|\.(?:update|setdefault|pop|clear)\b)"
-    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|chdir|sys\.path\.insert)\("
-    r"|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
-)
-"""A line that changes what a later import does."""
-_PREFILTER = re.compile(r"env|chdir|sys\.")
-"""Each such line contains this, which is found much sooner."""
-_CONSTANT = re.compile(r"""os\.environ(?:\[["'](\w+)["']\] *=|\.setdefault\(["'](\w+)["'],) *["']([^"'\\]*)["']""")
-"""Such a line that sets a variable to a constant."""
 _PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv", "chdir"))
-"""The same for code whose text is unknown."""
+"""Code without a text may change what a later import does if it has one of these names."""
+_PREPARING_CALLS = (
+    *(".putenv", ".unsetenv", ".load_dotenv", ".chdir", ".sys.path.insert"),
+    *(f".{table}.{method}" for table in ("environ", "environb") for method in ("update", "setdefault", "pop", "clear")),
+)
+_PREPARED_TABLES = (".environ", ".environb", ".sys.modules")
 
 
 class References:
@@ -87,19 +82,6 @@ class _RecordingPickler(LongLivedPickler):
         return reduced
 
 
-class _Source(NamedTuple):
-    """The lines of a file that matter for its imports."""
-
-    top_level: tuple[str, ...]
-    """The names that it imports at its top level: modules, and objects in them."""
-    imports: tuple[str, ...]
-    """All names that it imports."""
-    preparations: tuple[str, ...]
-    """The lines at its top level that prepare imports."""
-    prepares_later: bool
-    """Whether there are such lines elsewhere."""
-
-
 def profile(
     references: References,
     name: str,
@@ -115,39 +97,64 @@ def profile(
     first: list[str] = []
     reached = list(modules)
     needed: list[str] = []
-    sources: list[_Source] = []
+    sources: list[Outline] = []
     for file, names in {**dict.fromkeys([script] if script else [], ()), **references.names}.items():
         if is_installed(file):
             continue
-        linecache.checkcache(file)
-        text = "".join(linecache.getlines(file))
-        if not text and not _PREPARING_NAMES.isdisjoint(names):
+        sources.append(source := user_code.outline_of(file))
+        if not source.text and not _PREPARING_NAMES.isdisjoint(names):
             name = ""
-        sources.append(source := _source(text))
-        used = {*names, *(each.partition(".")[0] for each in (*names, *modules))}
-        first += [each for each in source.top_level if file == script or each.partition(".")[0] in used]
-        reached += source.imports if text else names
-        needed += [each for each in source.imports if each.partition(".")[0] in used]
-    versions = {} if snapshot is None else {path: snapshot.digests[inside] for inside, path in snapshot.paths.items()}
+        used = {*names, *map(top_of, (*names, *modules))}
+        first += [each for each in source.imported(only_top=True) if file == script or top_of(each) in used]
+        reached += source.imported() if source.text else names
+        needed += [each for each in source.imported() if top_of(each) in used]
+    own_files = {*snapshot.paths.values()} if snapshot else set()
 
-    def loaded_source(name: str) -> _Source | None:
+    def loaded_source(name: str) -> Outline | None:
         file = file_of(sys.modules.get(name))
-        return _source_at(file, versions[file]) if file in versions and file.endswith(".py") else None
+        return user_code.outline_of(file) if file in own_files and file.endswith(".py") else None
 
     top_level = _import_order([*first, *modules], loaded_source)
     for source, is_loaded in _own_sources(reached, snapshot):
         sources.append(source)
-        top_level |= dict.fromkeys(source.top_level if is_loaded else ())
+        if is_loaded:
+            top_level |= dict.fromkeys(source.imported(only_top=True))
     packages = [each for each in top_level if (each in first or each not in modules) and _is_package(each)]
     prefixes = tuple(f"{each}." for each in packages)
     packages += [
         each for each in modules if each not in packages and not each.startswith(prefixes) and _is_package(each)
     ]
-    is_learning = bool(name) and not any(source.prepares_later for source in sources)
     software = software_for(needed=[*needed, *_import_order(modules, loaded_source)], possible=reached)
-    return Profile(
-        tuple(packages), dict(variables), kind=digest(name, sources) if is_learning else "", software=software
-    )
+    return Profile(tuple(packages), dict(variables), kind=_kind(name, sources), software=software)
+
+
+def _kind(name: str, sources: list[Outline]) -> str:
+    preparations = [*map(_preparations, sources)]
+    if not name or None in preparations:
+        return ""
+    return digest(name, [source.imports for source in sources], preparations)
+
+
+@lru_cache(maxsize=4096)
+def _preparations(source: Outline) -> list[str] | None:
+    """The statements at the top level that change what a later import does; None: there may be such within blocks."""
+    found = []
+    for statement in source.body("env", "chdir", "sys.", "from sys "):
+        nodes = [*ast.walk(statement)]
+        if any(_is_preparation(node, source) for node in nodes):
+            if any(isinstance(node, ast.stmt | ast.Lambda) for node in nodes[1:]):
+                return None
+            found.append(ast.dump(statement))
+    return found
+
+
+def _is_preparation(node: ast.AST, source: Outline) -> bool:
+    match node:
+        case ast.Call(func=called):
+            return f".{source.full_name(called)}".endswith(_PREPARING_CALLS)
+        case ast.Subscript(value=table, ctx=ast.Store() | ast.Del()) | ast.AugAssign(target=table):
+            return f".{source.full_name(table)}".endswith(_PREPARED_TABLES)
+    return False
 
 
 def with_packages(found: Profile, names: Iterable[str]) -> Profile:
@@ -166,26 +173,23 @@ def digest(*parts: object) -> str:
 
 def guess(script: Path) -> Profile:
     """The part of a script's profile that its text shows, before it is run. A wrong guess only wastes an import."""
-    folders, sources = [str(script.parent), *sys.path], [_source_at.__wrapped__(str(script), "")]
+    folders, sources = [str(script.parent), *sys.path], [outline.of_file(str(script))]
 
-    def own_source(name: str) -> _Source | None:
-        if (
-            not (origin := _origin_of(name, folders)).endswith(".py")
-            or is_installed(origin)
-            or _is_always_installed(name)
-        ):
+    def own_source(name: str) -> Outline | None:
+        origin = _origin_of(name, folders)
+        if not origin.endswith(".py") or is_installed(origin) or _is_always_installed(name):
             return None
-        sources.append(_source_at.__wrapped__(origin, ""))
+        sources.append(outline.of_file(origin))
         return sources[-1]
 
-    names = _import_order(sources[0].top_level, own_source)
+    names = _import_order(sources[0].imported(only_top=True), own_source)
     modules = [name for name in names if not _is_always_installed(name) and is_installed(_origin_of(name, folders))]
-    constants = filter(None, (_CONSTANT.match(line) for source in sources for line in source.preparations))
-    variables = {os.fsencode(each[1] or each[2]): os.fsencode(each[3]) for each in constants}
+    assigned = [each for source in sources for each in source.set_variables]
+    variables = {os.fsencode(name): os.fsencode(constant) for name, constant in assigned if constant is not None}
     return Profile(tuple(modules), {name: text for name, text in variables.items() if os.environb.get(name) != text})
 
 
-def _import_order(names: Iterable[str], own_source: Callable[[str], _Source | None]) -> dict[str, None]:
+def _import_order(names: Iterable[str], own_source: Callable[[str], Outline | None]) -> dict[str, None]:
     """These names, and those that the user's modules among them import, in the order in which Python imports them."""
     found: dict[str, None] = {}
     worklist = [*names][::-1]
@@ -197,7 +201,8 @@ def _import_order(names: Iterable[str], own_source: Callable[[str], _Source | No
             worklist += name, parent
             continue
         found[name] = None
-        worklist += reversed(source.top_level) if (source := own_source(name)) else ()
+        if source := own_source(name):
+            worklist += reversed(source.imported(only_top=True))
     return found
 
 
@@ -212,7 +217,7 @@ def _origin_of(name: str, folders: Iterable[str]) -> str:
     return origin
 
 
-def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[_Source, bool]]:
+def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[Outline, bool]]:
     """The user's files to which imports of these names lead, and whether each has been imported."""
     if snapshot is None:
         return
@@ -222,35 +227,9 @@ def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[
             packages.setdefault(inside.split("/")[1].removesuffix(".py"), []).append(inside)
     for name in names:
         for inside in packages.pop(name.partition(".")[0], ()):
-            source = _source_at(snapshot.paths[inside], snapshot.digests[inside])
-            names += source.imports
-            module = inside.partition("/")[2].removesuffix(".py").removesuffix("/__init__").replace("/", ".")
-            yield source, module in sys.modules
-
-
-@lru_cache(maxsize=8192)
-def _source_at(path: str, version: str) -> _Source:
-    try:
-        with open(path, encoding="utf-8-sig", errors="replace") as file:
-            return _source.__wrapped__(file.read())
-    except OSError:
-        return _Source((), (), (), prepares_later=True)
-
-
-@lru_cache(maxsize=32)
-def _source(text: str) -> _Source:
-    imports: dict[str, bool] = {}
-    for indent, package, objects, modules in _IMPORT.findall(text):
-        names = [package, *(f"{package}.{each}" for each in _WORD.findall(objects))] if package else []
-        for name in (*names, *(each.split()[0] for each in modules.split(",") if each.strip())):
-            imports[name] = imports.get(name, False) or not indent
-    lines = list(filter(None, map(_PREPARATION.match, filter(_PREFILTER.search, text.split("\n")))))
-    return _Source(
-        tuple(name for name, is_at_top in imports.items() if is_at_top),
-        tuple(imports),
-        tuple(line[0] for line in lines if not line[1]),
-        any(line[1] or line[0].startswith("def ") or "lambda" in line[0] for line in lines),
-    )
+            source = user_code.outline_of(snapshot.paths[inside])
+            names += source.imported()
+            yield source, module_at(inside) in sys.modules
 
 
 def _is_always_installed(name: str) -> bool:

@@ -12,7 +12,6 @@ Invariants:
 import difflib
 import importlib
 import os
-import re
 import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,7 +27,7 @@ from types import CodeType, ModuleType
 from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
-from meshflow.interpreter import process_environment, user_code
+from meshflow.interpreter import outline, process_environment, user_code
 from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, module_paths
 from meshflow.moved import former_names
 from meshflow.sources.import_guard import importing_script, redirect_output
@@ -41,8 +40,6 @@ from meshflow.sources.state import settings, unsent
 
 _MAX_FOLDERS_NAMED = 5
 """An error message lists no more folders than this: `sys.path` can be long."""
-
-_RELATIVE = re.compile(rb"^[ \t]*from[ \t]+\.", re.MULTILINE)
 
 _CLIENT_PREFIXES = ("MESHFLOW_", "LIGHTFLOW_")
 """Variables that begin with one of these are settings of the client."""
@@ -265,10 +262,7 @@ def import_script(path: Path) -> ModuleType:
 
 def _package_depth(path: Path) -> int:
     """The number of packages around a script that imports from its own package; 0: it does not."""
-    try:
-        if not _RELATIVE.search(path.read_bytes()):
-            return 0
-    except OSError:  # The import will report this.
+    if not any(each.level for each in outline.of_file(str(path)).imports):
         return 0
     packages = takewhile(lambda folder: (folder / "__init__.py").exists(), path.parents[:-1])
     return max(1, len(list(packages)))

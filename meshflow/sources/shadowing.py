@@ -7,12 +7,7 @@ from importlib.machinery import BuiltinImporter, FrozenImporter
 from types import ModuleType
 
 from meshflow.interpreter.loaded_modules import file_of, is_installed
-from meshflow.sources.source_files import (
-    ALWAYS_INSTALLED,
-    PACKAGE,
-    imports_of,
-    top_of,
-)
+from meshflow.sources.source_files import ALWAYS_INSTALLED, PACKAGE, imports_of, top_of
 
 
 def shadowing_warning(name: str, path: str) -> str:

@@ -8,7 +8,6 @@ selects the files, and `importer.py` imports from them in task processes.
 Invariant: equal names mean equal files under equal paths, wherever the roots are.
 """
 
-import re
 import zlib
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,16 +16,10 @@ from itertools import accumulate
 from pathlib import Path
 
 from meshflow.errors import MeshflowError
+from meshflow.interpreter import outline
 from meshflow.moved import stored_as
 from meshflow.protocol import wire
-from meshflow.sources.source_files import (
-    SUFFIXES,
-    PinnedFile,
-    absolute_name,
-    digest_of,
-    parse_imports,
-    read_file,
-)
+from meshflow.sources.source_files import SUFFIXES, PinnedFile, absolute_name, digest_of, read_file
 
 MOVED = "//="
 """Separates a file or folder from its path in the snapshot, if these do not follow from a root. Such an entry stands
@@ -107,9 +100,11 @@ def imported_at_start(files: Mapping[str, bytes], script: str) -> list[str]:
     places = {module_at(place): place for place in reversed([*files]) if place.endswith(".py")}
     found = [script]
     for place in found:
-        for name in parse_imports(re.sub(rb"(?m)^[ \t]+(?:from|import)\b.*", b"", files[place])):
+        for name in outline.of_text(files[place]).imported(only_top=True):
             for module in accumulate(absolute_name(name, place.partition("/")[2]).split("."), "{}.{}".format):
-                found += [places.pop(module)] if places.get(module, script) != script else []
+                inside = places.pop(module, script)
+                if inside != script:
+                    found.append(inside)
     return found
 
 

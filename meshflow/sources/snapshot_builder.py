@@ -27,6 +27,7 @@ from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed, spec_of, variable
+from meshflow.interpreter.outline import Outline
 from meshflow.sources import distributions, shared_libraries
 from meshflow.sources.shadowing import shadowing_warning
 from meshflow.sources.snapshot import MOVED, Snapshot, module_at
@@ -39,6 +40,7 @@ from meshflow.sources.source_files import (
     PinnedFile,
     absolute_name,
     file_info,
+    possible_imports,
     stat_file,
     top_of,
 )
@@ -155,6 +157,8 @@ class _SnapshotBuilder:
         self._files: dict[str, tuple[str, str, str]] = {}
         """The path in the snapshot, the digest and the original path of each file. A file is included once, and once
         more for each other name that an editable install gives it."""
+        self._unread: list[tuple[str, Outline]] = []
+        """The added files whose imports were not followed, with their paths in their roots."""
         self._moved: list[str] = []
         """The entries with `MOVED`."""
         self._outside: dict[str, None] = {}
@@ -175,31 +179,11 @@ class _SnapshotBuilder:
                 self._tops.setdefault(name, []).append(top)
             for archive in stat_file(root):
                 self._add_file(root, archive)
-        wanted = dict.fromkeys(module.__name__ for module in loaded)
         if script is not None:
             root = next(root for root in self._roots if script.is_relative_to(root))
             for found in stat_file(str(script)):
-                wanted |= self._add_file(root, found)
-        done: dict[str, list[_Package]] = {}
-        """For each package, the parts from which modules are also added by name."""
-        while wanted:
-            name = next(iter(wanted))
-            del wanted[name]
-            package, parts = top_of(name), []
-            if package not in done:
-                done[package] = []
-                self._warn_if_shadowed(package)
-                parts = self._find_packages(package)
-            for part in (*parts, *self._mapped_packages(name)):
-                if not self._is_large(part):
-                    wanted |= self._add(part)
-                if part not in self._added or not part.is_complete:
-                    done[package].append(part)
-            for part in done[package]:
-                wanted |= self._add_module(part.top, name)
-            if name == PLUGINS:
-                plugins = [module for each in self._editable() for module in each.plugins()]
-                wanted |= dict.fromkeys(module for module in plugins if top_of(module) not in done)
+                self._add_file(root, found)
+        done = self._follow_imports([module.__name__ for module in loaded])
         if tops := [top for name in done for top in self._tops.get(name, ())]:
             self._add_metadata(tops)
         for path, pinned in self._pinned.items():  # They may be gone.
@@ -223,6 +207,35 @@ class _SnapshotBuilder:
         installed = tuple((name, "".join(text)) for name, text in versions if isinstance(text, str))
         return self._snapshot(installed, tuple(dict.fromkeys(places)), tuple(names))
 
+    def _follow_imports(self, names: list[str]) -> dict[str, list[_Package]]:
+        """Add these modules, and all that the added files import. Returns, for each package, the parts from which
+        modules are also added by name."""
+        done: dict[str, list[_Package]] = {}
+        wanted = dict.fromkeys(names)
+        while True:
+            for inside, source in self._unread:
+                wanted |= dict.fromkeys(absolute_name(name, inside) for name in possible_imports(source))
+            self._unread.clear()
+            if not wanted:
+                return done
+            name = next(iter(wanted))
+            del wanted[name]
+            package, parts = top_of(name), []
+            if package not in done:
+                done[package] = []
+                self._warn_if_shadowed(package)
+                parts = self._find_packages(package)
+            for part in (*parts, *self._mapped_packages(name)):
+                if not self._is_large(part):
+                    self._add(part)
+                if part not in self._added or not part.is_complete:
+                    done[package].append(part)
+            for part in done[package]:
+                self._add_module(part.top, name)
+            if name == PLUGINS:
+                plugins = [module for each in self._editable() for module in each.plugins()]
+                wanted |= dict.fromkeys(module for module in plugins if top_of(module) not in done)
+
     def _snapshot(
         self, installed: tuple[tuple[str, str], ...], imported: tuple[str, ...], foreign: tuple[str, ...]
     ) -> Snapshot:
@@ -244,8 +257,11 @@ class _SnapshotBuilder:
         )
 
     def _warn_if_shadowed(self, name: str) -> None:
-        for top in self._tops.get(name, ()) if name in sys.stdlib_module_names and not _is_own(name) else ():
-            if (warning := shadowing_warning(name, top.path)) and warning not in _logged_warnings:
+        if name not in sys.stdlib_module_names or _is_own(name):
+            return
+        for top in self._tops.get(name, ()):
+            warning = shadowing_warning(name, top.path)
+            if warning and warning not in _logged_warnings:
                 _logged_warnings[warning] = None
                 _log.warning("%s", warning)
 
@@ -253,18 +269,14 @@ class _SnapshotBuilder:
         count = len(part.modules) + len(part.data_files)
         return self._max_files < MAX_FILES and (count > self._max_files or part.size > _FEW_BYTES)
 
-    def _add_module(self, top: _TopLevel, name: str) -> dict[str, None]:
-        """Add a module, if one with this name exists, and the packages that contain it. Returns the names that they
-        import."""
-        wanted: dict[str, None] = {}
-        entry = ""
-        for each in name.split("."):
-            entry = f"{entry}/{each}".lstrip("/")
+    def _add_module(self, top: _TopLevel, name: str) -> None:
+        """Add a module, if one with this name exists, and the packages that contain it."""
+        for entry in accumulate(name.split("."), "{}/{}".format):
             for inside in (entry + suffix for suffix in (PACKAGE, *SUFFIXES)):
-                for found in stat_file(top.path + inside[len(top.entry) :]) if _is_within(inside, top.entry) else ():
-                    if self._has_room([found]):
-                        wanted |= self._add_file(top, found)
-        return wanted
+                if _is_within(inside, top.entry):
+                    for found in stat_file(top.path + inside[len(top.entry) :]):
+                        if self._has_room([found]):
+                            self._add_file(top, found)
 
     @cached_property
     def _distributions(self) -> list[distributions.Distribution]:
@@ -280,7 +292,8 @@ class _SnapshotBuilder:
         owners = [each for each in self._editable() if any(each.contains(top.path) for top in tops)]
         for each in dict.fromkeys([*owners, *(each for each in self._distributions if each.name in names)]):
             root = os.path.dirname(each.folder)
-            self._roots += [root] if root not in self._roots else []
+            if root not in self._roots:
+                self._roots.append(root)
             for found in chain.from_iterable(map(stat_file, each.files())):
                 self._add_file(root, found)
 
@@ -351,7 +364,8 @@ class _SnapshotBuilder:
             if any(_is_within(entry, top.entry) and place == top.path + entry[len(top.entry) :] for top in known):
                 continue
             root = known[0].root if known else os.path.dirname(place)
-            self._roots += [root] if root not in self._roots else []
+            if root not in self._roots:
+                self._roots.append(root)
             tops.append(_TopLevel(root, entry, is_folder, "" if place == f"{root}/{entry}" else place))
             if tops[-1].mapped_path:
                 self._moved.append(f"{place}{MOVED}{self._roots.index(root)}/{entry}")
@@ -365,16 +379,14 @@ class _SnapshotBuilder:
             (modules if file.is_module else others).append(file)
         return _Package(top, modules, others, not self._has_skipped and len(modules) + len(others) <= self._max_files)
 
-    def _add(self, part: _Package) -> dict[str, None]:
-        """Add its modules, all or none. Returns the names that they import."""
-        wanted: dict[str, None] = {}
+    def _add(self, part: _Package) -> None:
+        """Add its modules, all or none."""
         if not self._has_room(part.modules):
             self._left_out.append(part.top.path)
-            return wanted
+            return
         for file in part.modules:
-            wanted |= self._add_file(part.top, file)
+            self._add_file(part.top, file)
         self._added.append(part)
-        return wanted
 
     def _add_data(self, part: _Package) -> None:
         """Add data files as long as there is room, the small ones first."""
@@ -392,21 +404,22 @@ class _SnapshotBuilder:
     def _has_room(self, files: Sequence[FileEntry]) -> bool:
         return self._size + sum(file.size for file in files) <= MAX_BYTES and len(self._files) + len(files) <= MAX_FILES
 
-    def _add_file(self, within: _TopLevel | str, found: FileEntry) -> dict[str, None]:
-        """Add a file of a package or of a root, if it can be read. Returns the names that it imports."""
+    def _add_file(self, within: _TopLevel | str, found: FileEntry) -> None:
+        """Add a file of a package or of a root, if it can be read."""
         top = _TopLevel(within, "", is_folder=True) if isinstance(within, str) else within
         inside = (top.entry + found.path[len(top.path.rstrip("/")) :]).lstrip("/")
         place = f"{self._roots.index(top.root)}/{inside}"
         key = place if top.mapped_path else found.path
         pinned = self._pinned.get(found.path)
-        file = None if key in self._files else pinned.file if pinned else file_info(found)
-        if file is None or not inside.isprintable():  # This also excludes names that are not texts.
-            return {}
+        if key in self._files or not inside.isprintable():  # This also excludes names that are not texts.
+            return
+        if (file := pinned.file if pinned else file_info(found)) is None:
+            return
         self._files[key] = place, file.digest, found.path
         self._size += found.size
         for library in chain.from_iterable(map(stat_file, file.libraries)):
             self._add_library(library, os.path.join(place, os.path.relpath(library.path, found.path)))
-        return dict.fromkeys(absolute_name(name, inside) for name in file.imports)
+        self._unread.append((inside, file.source))
 
     def _add_library(self, found: FileEntry, place: str) -> None:
         """Add a shared library where a compiled module will look for it, which may be beside the roots."""

@@ -1,15 +1,17 @@
 """What is known of one file of the user: its digest, and the modules and libraries that it names."""
 
 import os
-import re
 import stat
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import blake2b
 from importlib.machinery import all_suffixes
 from typing import NamedTuple
 
+from meshflow.interpreter import outline
+from meshflow.interpreter.outline import Outline
 from meshflow.sources import shared_libraries
 from meshflow.system import file_times
 
@@ -19,16 +21,7 @@ ALWAYS_INSTALLED = sys.stdlib_module_names | {"meshflow"}
 PLUGINS = "importlib.metadata.entry_points"
 """Code that uses this function may import the entry points of any distribution."""
 _DIGEST_BYTES = 16
-_IMPORT = re.compile(
-    rb"^[ \t]*(?:from[ \t]+(\.*[A-Za-z_][\w.]*|\.+)(?:[ \t]+import[ \t]+(\([^)]*|[^\n#;]*))?|import[ \t]+([\w., \t]+))",
-    re.MULTILINE,
-)
-_WORD = re.compile(rb"\w+")
-_FINDERS = (b"import_module", b"__import__", b"run_module")
-_TEXT = re.compile(rb"""["']([A-Za-z_]\w*)""")
-"""The beginning of a text that may be the name of a module."""
-_LIBRARY = re.compile(rb"""["'/](\w+)\.so\b""")
-"""The name of a shared library in a text, as for `ctypes`."""
+_FINDERS = ("import_module", "__import__", "run_module")
 
 
 class FileEntry(NamedTuple):
@@ -54,8 +47,8 @@ class FileInfo(NamedTuple):
     state: tuple[int, ...]
     """Its size, times and number; empty: the file may change again without a change of these."""
     digest: str
-    imports: dict[str, None]
-    """Names in lines of a Python file that look like imports: names of modules, and of objects in them."""
+    source: Outline
+    """Empty unless it is Python source."""
     libraries: Sequence[str] = ()
     """The paths of the shared libraries that a compiled file finds beside it."""
 
@@ -91,9 +84,9 @@ def file_info(found: FileEntry) -> FileInfo | None:
             data, _ = read_file(path)
         except OSError:
             return None
-        imports = parse_imports(data) if path.endswith(".py") else {}
+        source = outline.of_text(data if path.endswith(".py") else "")
         libraries = shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else []
-        known = _file_cache[path] = FileInfo(state, digest_of(data), imports, libraries)
+        known = _file_cache[path] = FileInfo(state, digest_of(data), source, libraries)
     return known
 
 
@@ -110,27 +103,26 @@ def pin_file(path: str, digest: str) -> "PinnedFile | None":
 
 def imports_of(script: str) -> Iterable[str]:
     """The names of the modules that a file imports, and the names that it imports from them."""
-    return next((file.imports for found in stat_file(script) if (file := file_info(found))), {})
+    return possible_imports(outline.of_file(script))
 
 
-def parse_imports(data: bytes) -> dict[str, None]:
-    """The names of the modules that this source may import, and of objects in them."""
-    names: dict[str, None] = {}
-    for source, members, modules in _IMPORT.findall(data):
-        for each in modules.split(b","):
-            names[each.strip().partition(b" ")[0].decode()] = None
-        if source:
-            names[source.decode()] = None
-            inside = source if source.endswith(b".") else source + b"."
-            names |= dict.fromkeys((inside + each).decode() for each in _WORD.findall(members))
-    if any(finder in data for finder in _FINDERS):
-        names |= dict.fromkeys(map(bytes.decode, _TEXT.findall(data)))
-    if b".so" in data:
-        names |= dict.fromkeys(map(bytes.decode, _LIBRARY.findall(data)))
-    if b"entry_points" in data:
-        names[PLUGINS] = None
-    names.pop("", None)
-    return names
+@lru_cache(maxsize=4096)
+def possible_imports(source: Outline) -> Sequence[str]:
+    """The names of the modules that this source may import, and of objects in them. Shared libraries that it names, as
+    for `ctypes`, count as modules."""
+    names = source.imported()
+    if source.mentions(*_FINDERS):
+        names += [top_of(text.partition(":")[0]) for text in source.texts]
+    starts = [line for line in source.text.splitlines() if line.lstrip().startswith(("import ", "from "))]
+    if len(starts) > len(source.imports):  # A text may be a script for another Python.
+        lines = [line.strip() for text in source.texts for line in text.splitlines() if "import " in line]
+        names += [name for line in lines for name in Outline(line).imported()]
+    if any(end in source.text for end in ('.so"', ".so'", ".so.")):
+        files = [os.path.basename(text).split(".") for text in source.texts]
+        names += [parts[0] for parts in files if parts[1:2] == ["so"]]
+    if source.mentions("entry_points"):
+        names.append(PLUGINS)
+    return [name for name in names if name.startswith(".") or top_of(name).isidentifier()]
 
 
 def top_of(name: str) -> str:

@@ -30,7 +30,7 @@ def test_imports_have_module_level_and_names() -> None:
     assert found.imported() == ["..a", "..a.b", "..a.d", ".", ".e"]
 
 
-@pytest.mark.parametrize("source", ["%time f()", "print 1", "x = '\0", b"x = '\xff'", "(" * 500])
+@pytest.mark.parametrize("source", ["%time f()", "print 1", "x = '\0", b"# coding: none", "(" * 500])
 def test_other_text_is_not_understood(source: str | bytes) -> None:
     assert not outline.of_text(source).is_understood
 

@@ -164,3 +164,23 @@ def test_modules_in_pip_target_folder_count_as_installed(tmp_path: Path, monkeyp
     filled, own = write(tmp_path, "lib/x.py", "lib/x-1.dist-info/RECORD"), write(tmp_path, "own/y.py")
     monkeypatch.setenv("PYTHONPATH", f"{own.parent}:{filled.parent}:/nowhere")
     assert [is_installed(str(each)) for each in (filled, own)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        b"import os; import calib",
+        b"import os, \\\n    calib",
+        b"# \xc5ngstr\xf6m\nimport calib",
+        b"run(f'''\nimport calib\nprint({x})''')",
+        b"from importlib import import_module as load\nload('calib.gain')",
+        "import calib".encode("utf-16"),
+    ],
+)
+def test_large_folder_gives_module_however_its_import_is_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: bytes
+) -> None:
+    monkeypatch.setattr(snapshot_builder, "_SMALL_FILES", 0)
+    script = write(tmp_path, "flow.py", "calib.py", "other.py")
+    script.write_bytes(text)
+    assert inside(take(script)) == ["calib.py", "flow.py"]

@@ -6,7 +6,7 @@ its own time.
 
 import sys
 from collections.abc import Iterator, Mapping
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from meshflow.interpreter import user_code
@@ -23,15 +23,11 @@ class UsedGlobals:
     def __init__(self, task: str, function: FunctionType) -> None:
         self._task = task
         self._call_count = 0
-        self._initial = [
-            (
-                namespace,
-                name,
-                value := namespace[name],
-                MutationDetector([value], _MAX_ARRAY_BYTES) if _is_data(value) else None,
-            )
-            for namespace, name in _used_globals(function)
-        ]
+        self._initial: list[tuple[Mapping[str, Any], str, object, MutationDetector]] = []
+        for namespace, name in _used_globals(function):
+            value = namespace[name]
+            contents = MutationDetector([value] if _is_data(value) else [], _MAX_ARRAY_BYTES)
+            self._initial.append((namespace, name, value, contents))
 
     def record_call(self) -> None:
         """The task is called. Of many calls, few are checked."""
@@ -42,7 +38,7 @@ class UsedGlobals:
     def check(self) -> None:
         """Warn once if one has changed."""
         for namespace, name, value, contents in self._initial:
-            if not _is_same(namespace.get(name), value) or (contents is not None and not contents.is_unchanged()):
+            if not _is_same(namespace.get(name), value) or not contents.is_unchanged():
                 self._initial = []
                 print(
                     f"warning: the workflow changes {name} after it has called task {self._task!r}, but tasks only get "
@@ -71,24 +67,16 @@ class _Cells(dict[str, Any]):
 def _used_globals(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
     functions = [first]
     for function in functions:
-        codes = [function.__code__]
-        for code in codes:
-            codes += (each for each in code.co_consts if isinstance(each, CodeType))
-        names = dict.fromkeys(name for code in codes for name in code.co_names if not name.startswith("__"))
         cells = _Cells(function)
         references: list[tuple[Mapping[str, Any], str]] = [(cells, name) for name in cells if cells[name] is not _Cells]
-        references += [(function.__globals__, name) for name in names if name in function.__globals__]
-        for namespace, name in references:
+        for namespace, name in [*references, *user_code.used_globals(function)]:
             value = namespace[name]
-            if type(value) is ModuleType:
-                own = vars(value) if user_code.is_own(value) else {}
-                references += [(own, each) for each in names if each in own and type(own[each]) is not ModuleType]
-            elif type(value) is not FunctionType:
+            if type(value) is FunctionType:
+                is_new = value not in functions and len(functions) <= _MAX_FUNCTIONS
+                if is_new and not is_installed(value.__code__.co_filename):
+                    functions.append(value)
+            elif type(value) is not ModuleType and not name.startswith("__"):
                 yield namespace, name
-            elif not (
-                value in functions or len(functions) > _MAX_FUNCTIONS or is_installed(value.__code__.co_filename)
-            ):
-                functions.append(value)
 
 
 def _is_same(now: object, before: object) -> bool:

@@ -17,11 +17,13 @@ from fractions import Fraction
 from functools import lru_cache
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.outline import Effect, Outline
+from meshflow.interpreter.process_environment import OF_HOST
 from meshflow.pickling import pickler, random_streams, reducers
 from meshflow.sources.state import statements, unsent
 from meshflow.sources.state.module_values import (
@@ -47,19 +49,7 @@ _MAX_UNCERTAIN_BYTES = 1024 * 1024
 _MAX_ARRAY_BYTES = 16 * 1024 * 1024
 """Changes in larger arrays are only found by the statements of the script."""
 
-_ASSIGNMENT = re.compile(r"^([ \t]*)(\w+)[ \t]*(?::[^=\n]+)?=(?!=)(.*)", re.M)
-_FUNCTION = re.compile(r"^[ \t]*def (\w+)", re.M)
-_EFFECT = re.compile(r"^(?!(?:os|sys)\.)(?:\w+(?:\.\w+)+(?:\[.*\])? *[=(]|setattr\(|@.*register)", re.M)
-"""A line that changes another module."""
-_GLOBAL = re.compile(r"^[ \t]+global (.*)", re.M)
-_WRITE = (
-    r"(?m)(?:^[ \t]+|[;:] *)(?:\w+\.)*(\w+)(?=\[.*\] *[-+*/|&]?=(?!=)| *[-+*/|&]=|\.(?:fill|sort|put)\()"
-    r"|(?:\bout ?= ?|\bcopyto\()(?:\w+\.)*(\w+)"
-)
-"""The name of something that a function or a loop may change in place."""
-_HOST_VARIABLES = re.compile(
-    r"HOME|USER|LOGNAME|HOSTNAME|PWD|DISPLAY|TMPDIR|(?:PYTHON|LD_LIBRARY_)?PATH|(?:XDG|MESHFLOW)_.*"
-)
+_HOST_VARIABLES = re.compile(f"{OF_HOST}|PYTHONPATH|LD_LIBRARY_PATH")
 """Environment variables whose values may be useless on a node."""
 
 
@@ -109,7 +99,7 @@ def _is_small(value: Any) -> bool:
 
 def assigned_objects(names: Mapping[str, object]) -> set[int]:
     """The `id` of the objects in which statements of the script set something. `names` are its globals."""
-    found = [each for each in statements.top_level_statements(user_code.main_file(), names) if not each.is_call]
+    found = [each for each in statements.of_script(names) if not each.is_call]
     return {id(each) for statement in found for each in statement.objects if not isinstance(each, type | FunctionType)}
 
 
@@ -133,7 +123,9 @@ class WatchedModule:
 
     def changes(self, assigned: Collection[int]) -> bytes:
         """The pickled `Values`; empty: there are none. `assigned` is from `assigned_objects`."""
-        found: dict[str, Value | None] = {ENVIRONMENT: _pickle_value(self._read) if self._read else None}
+        found: dict[str, Value | None] = {}
+        if self._read:
+            found[ENVIRONMENT] = _pickle_value(self._read)
         computed: list[str] = []
         for name, value in _variables(self._module).items():
             if random_streams.is_unseeded(value) and random_streams.is_unseeded(self._values.get(name)):
@@ -147,7 +139,8 @@ class WatchedModule:
             elif self._is_computed(name, value):
                 found[name] = _pickle_value(value)
                 computed.append(name)
-        found[COMPUTED] = _pickle_value(computed) if computed else None
+        if computed:
+            found[COMPUTED] = _pickle_value(computed)
         return _dump_values(self._module, found)
 
     def _is_computed(self, name: str, value: object) -> bool:
@@ -164,7 +157,7 @@ def _is_data(value: object) -> bool:
 
 def _warn_unpicklable(module: ModuleType, name: str, value: object) -> None:
     """Warn, unless the module makes the value itself when it needs it."""
-    if name not in _source(module).own:
+    if name not in _source(module).definitions.declared_global:
         unsent.warn(
             f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({pickler.explain_unpicklable(value)})"
         )
@@ -189,7 +182,8 @@ def _dump_values(module: ModuleType, found: dict[str, Value | None]) -> bytes:
     for name, value in [*vars(module).items()]:
         if reducers.is_dispatching(value) and value.__module__ == module.__name__:
             others = [each for each in value.registry.items() if each[1].__module__ != module.__name__]
-            found[f"{name}.{REGISTRY}"] = _pickle_value(others) if others else None
+            if others:
+                found[f"{name}.{REGISTRY}"] = _pickle_value(others)
     if _is_for_effects(module):
         found[EAGER_IMPORT] = _pickle_value(())
     values = {name: value for name, value in found.items() if value is not None}
@@ -201,50 +195,39 @@ def _is_for_effects(module: ModuleType) -> bool:
     modules, or it has the units of all quantities."""
     if "pint" in sys.modules and any(type(each).__name__ == "UnitRegistry" for each in vars(module).values()):
         return True
-    if not _source(module).has_effects:
+    if module.__name__.rpartition(".")[2] not in _unused_imports(user_code.outline_of(user_code.main_file())):
         return False
-    last = re.escape(module.__name__.rpartition(".")[2])
-    text = re.sub("#.*", "", user_code.text_of(user_code.main_file()))
-    is_imported = re.search(rf"^[ \t]*(?:from [\w.]+ )?import .*\b{last}\b(?! as )", text, re.M)
-    return bool(is_imported) and not re.search(rf"(?<![.\w]){last}\.\w", text)
+    return any(map(_changes_other_module, _source(module).effects))
+
+
+@lru_cache(maxsize=8)
+def _unused_imports(script: Outline) -> set[str]:
+    """The last names of what a script imports, unless it goes on to use an attribute under this name."""
+    imported = {name.rpartition(".")[2] for each in script.imports for name in each.names or [each.module]}
+    owners = (each.value for each in script.nodes() if isinstance(each, ast.Attribute))
+    return imported - {script.full_name(each).rpartition(".")[2] for each in owners if isinstance(each, ast.Name)}
+
+
+def _changes_other_module(effect: Effect) -> bool:
+    names = effect.target.names
+    if not effect.is_top:
+        return False
+    if effect.kind == "decorator":
+        return any("register" in name for name in names)
+    return names == ("setattr",) or (len(names) > 1 and names[0] not in ("os", "sys"))
+
+
+def _source(module: ModuleType) -> Outline:
+    return user_code.outline_of(file_of(module))
 
 
 # --- programs ---
 
 
-class _Source(NamedTuple):
-    """What the file of a module shows."""
-
-    assigned: Mapping[tuple[bool, str], list[str]]
-    """The texts that are assigned to each name, by whether the line is indented."""
-    functions: Collection[str]
-    own: Collection[str]
-    """The variables that its functions set."""
-    has_effects: bool
-
-
-def _source(module: ModuleType) -> _Source:
-    return _source_at(file := file_of(module), user_code.stamp_of(file))
-
-
-@lru_cache(maxsize=4096)
-def _source_at(file: str, stamp: object) -> _Source:
-    text = user_code.text_of(file)
-    assigned: dict[tuple[bool, str], list[str]] = {}
-    for indent, name, value in _ASSIGNMENT.findall(text):
-        assigned.setdefault((bool(indent), name), []).append(value.strip())
-    own = {*re.findall(r"\w+", " ".join(_GLOBAL.findall(text)))}
-    return _Source(assigned, {*_FUNCTION.findall(text)}, own, bool(_EFFECT.search(text)))
-
-
-def _is_constant(texts: Iterable[str], value: object) -> bool | None:
-    """Whether all these texts stand for this value; None: that cannot be told."""
-    try:
-        constants = [ast.literal_eval(text) for text in texts]
-    except (SyntaxError, ValueError, TypeError):
-        return None
+def _is_constant(constants: Collection[object], value: object) -> bool | None:
+    """Whether all these constants of a file are this value; None: that cannot be told."""
     found = {type(each) is type(value) and repr(each) == repr(value) for each in constants}
-    return found.pop() if len(found) == 1 else None
+    return found.pop() if len(found) == 1 and ... not in constants else None
 
 
 def _is_defined_in_program(value: object) -> bool:
@@ -275,12 +258,10 @@ def _written_arrays(module: ModuleType, assigned: Collection[int]) -> dict[str, 
     compare all large arrays for each call."""
     found = {}
     for name, value in _variables(module).items():
-        parts = value if type(value) is dict else (attributes(value) if _is_data(value) else None) or {}
-        parts = dict(enumerate(value)) if type(value) in (list, tuple) and len(value) <= _MAX_COUNT else parts
-        arrays = {key: each for key, each in [*parts.items(), (name, value)] if _is_large(each)}
+        arrays = {key: each for key, each in [*_parts(value), (name, value)] if _is_large(each)}
         if not arrays:
             continue
-        names = {each for match in user_code.matches(_WRITE) for each in match}
+        names = {each for source in user_code.outlines() for each in source.written}
         if id(value) in assigned or not names.isdisjoint([name.rpartition(".")[2], *arrays]):
             if sum(each.nbytes for each in arrays.values()) <= _MAX_ARRAY_BYTES:
                 found[name] = value
@@ -289,34 +270,54 @@ def _written_arrays(module: ModuleType, assigned: Collection[int]) -> dict[str, 
     return found
 
 
+def _parts(value: Any) -> Iterable[tuple[object, Any]]:
+    """The items or attributes of a value, with their keys."""
+    if type(value) is dict:
+        return value.items()
+    if type(value) in (list, tuple) and len(value) <= _MAX_COUNT:
+        return enumerate(value)
+    return (attributes(value) or {}).items() if _is_data(value) else ()
+
+
 def _is_large(value: Any) -> bool:
     return is_array(value) and value.nbytes > _MAX_COMPUTED_BYTES and value.flags.writeable
 
 
 def unwatched_changes(module: ModuleType, assigned: Collection[int]) -> bytes:
     """The same as `WatchedModule.changes`, for a module whose state after its import is unknown."""
-    source, written = _source(module), _written_arrays(module, assigned)
+    defined, written = _source(module).definitions, _written_arrays(module, assigned)
     found: dict[str, Value | None] = {}
     for name, value in _variables(module).items():
-        kind, (owner, _, last) = type(value), name.rpartition(".")
-        is_constant = _is_constant(source.assigned.get((bool(owner), last), ()), value)
-        if issubclass(kind, (*_METHODS, type)):
-            is_other = kind is FunctionType and last in source.functions and value.__name__ != last
+        owner, _, last = name.rpartition(".")
+        is_constant = _is_constant(defined.constants.get((bool(owner), last), ()), value)
+        if issubclass(type(value), (*_METHODS, type)):
+            is_other = type(value) is FunctionType and last in defined.functions and value.__name__ != last
             is_set = _is_defined_in_program(value) or is_constant is False or (is_other and _is_simple(value))
         else:
             is_set = is_constant is False or id(value) in assigned
-        if name in written and not is_set:
-            found[name] = _pickle_value(value)
-        elif is_set and name not in source.own:
+        if is_set and name not in defined.declared_global:
             found[name] = _pickle_value(value, is_new=id(value) not in assigned)
             if found[name] is None:
                 _warn_unpicklable(module, name, value)
-        elif is_set or (_may_differ(name, value) if is_constant is None else not owner and _is_small(value)):
-            is_huge = is_array(value) and value.nbytes > _MAX_UNCERTAIN_BYTES
-            is_cache = is_set and not _is_simple(value) and not _is_record(value)
-            pickled = None if is_huge or is_cache else _pickle_value(value, is_needed=False)
-            found[name] = pickled if pickled and len(pickled.pickled) <= _MAX_UNCERTAIN_BYTES else None
+        elif is_set:  # The module's own functions may have set it, as a cache.
+            if _is_simple(value) or _is_record(value):
+                found[name] = _pickle_uncertain(value)
+        elif name in written:
+            found[name] = _pickle_value(value)
+        elif is_constant is None:
+            if _may_differ(name, value):
+                found[name] = _pickle_uncertain(value)
+        elif not owner and _is_small(value):
+            found[name] = _pickle_uncertain(value)
     return _dump_values(module, found)
+
+
+def _pickle_uncertain(value: Any) -> Value | None:
+    """For a value that the import may give too."""
+    if is_array(value) and value.nbytes > _MAX_UNCERTAIN_BYTES:
+        return None
+    found = _pickle_value(value, is_needed=False)
+    return found if found and len(found.pickled) <= _MAX_UNCERTAIN_BYTES else None
 
 
 def _may_differ(name: str, value: object) -> bool:

@@ -15,7 +15,7 @@ from meshflow.sources.state import statements
 from meshflow.sources.state.statements import Statement
 
 _ADVICE = "do it in the task, or at the top of a module that the task uses"
-_LOGGING = r"addHandler|handlers\s*=|dictConfig|fileConfig|basicConfig|logger\.(?:add|configure)"
+_LOGGING = ("addHandler", "handlers", "dictConfig", "fileConfig", "basicConfig", "logger.add", "logger.configure")
 
 _SETTER = re.compile(r"set(?!p$)|register|unregister|enable|disable|use$|add|configure|install|umask|.*seed", re.I)
 """The names of functions that set something for the whole process."""
@@ -53,14 +53,14 @@ def warn(what: str, why: str = "") -> None:
 
 def warn_of_logging(what: str) -> None:
     """The same for a handler or sink, unless a module has made it, which does so in task processes too."""
-    if re.search(_LOGGING, user_code.text_of(user_code.main_file())):
+    if user_code.outline_of(user_code.main_file()).mentions(*_LOGGING):
         warn(what)
 
 
 def warn_of_statements(names: Mapping[str, object]) -> None:
     """The same for the statements of the script that change an installed library. `names` are its globals."""
     file = user_code.main_file()
-    for statement in statements.top_level_statements(file, names):
+    for statement in statements.of_script(names):
         if _is_unsent(statement):
             what = f"{statement.text}(...)" if statement.is_call else f"setting {statement.text}"
             warn(f"{os.path.basename(file)}, line {statement.line}: {what}")
