@@ -92,7 +92,9 @@ def test_module_names_in_bundles_are_stable(workflow):
 @of_one_python
 def test_task_fingerprints_are_stable():
     tasks = BashTask("count", "wc -l"), PythonTask("show", lambda data, *_: print(data["value"]))
-    assert [Fingerprints().of(each)[0] for each in tasks] == ["faab04136af439ae55446de1", "e89ace56ed33c34f50e2c6fd"]
+    found = [Fingerprints().of(each) for each in tasks]
+    assert [each.whole for each in found] == ["faab04136af439ae55446de1", "e89ace56ed33c34f50e2c6fd"]
+    assert [each.digest for each in found] == ["4d6d80d2c2ab15956a01428b", "e89ace56ed33c34f50e2c6fd"]
 
 
 def test_cache_key_input_digest_is_stable():

@@ -4,10 +4,9 @@ import logging
 import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
-from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, current_state, differences
+from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, View, current_state, differences, own_view, trusted
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.fingerprints.digest import digest_of
@@ -18,6 +17,7 @@ from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
 from meshflow.tasks.mapping import row_identity
 from meshflow.volumes.output_files import entries_of
+from meshflow.volumes.recorded_files import Volumes
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -50,22 +50,36 @@ class Inspector:
 
     def differences(self, records: Sequence[Record]) -> dict[Dependency, str]:
         """The dependencies that have changed, each with its current state."""
-        found: dict[Dependency, str] = {}
-        seen: dict[Dependency, None] = {}
-        remote: list[Dependency] = []
+        is_for_nodes: dict[Dependency, bool] = {}
         host = os.uname().nodename
         for record in records:
-            new = [each for each in record.dependencies if each not in seen]
-            seen |= dict.fromkeys(new)
-            remote += [each for each in new if _is_for_nodes(each, is_remote=record.host != host)]
-            found |= {each: each.name for each in new if each.kind is Kind.UNKNOWN}
-            found |= {
-                each: why for each in new if each.kind is Kind.RUN and (why := self._subrun_stale_reason(each.name))
-            }
-        local = [each for each in seen.keys() - remote if each.kind in ON_DISK and (self._code or each.name[0] == "/")]
-        with self._import_context() if any(each.kind is Kind.MODULE for each in local) else nullcontext():
-            found |= differences(local, partial(current_state, code=self._code or CodeVersion()))
+            for each in record.dependencies:
+                if each not in is_for_nodes:
+                    is_for_nodes[each] = _is_for_nodes(each, is_remote=record.host != host)
+        view = View(
+            files=self._file_state,
+            runs=lambda each: self._subrun_stale_reason(each.name),
+            # Nodes look at these.
+            variables=trusted,
+            inputs=trusted,
+            saved=trusted,
+            # These follow from the graph (`core/retry/`). The folder of the next attempt is not known.
+            document=trusted,
+            stream=trusted,
+            folder=trusted,
+        )
+        local = [each for each, is_remote in is_for_nodes.items() if not is_remote]
+        modules = [each for each in local if each.kind is Kind.MODULE]
+        found = differences([each for each in local if each.kind is not Kind.MODULE], view)
+        with self._import_context() if modules else nullcontext():
+            found |= differences(modules, view)
+        remote = [each for each, is_remote in is_for_nodes.items() if is_remote]
         return found | _ask_node(self._client, differences_of_files, remote, _WAIT_S)
+
+    def _file_state(self, file: Dependency) -> str:
+        if self._code is None and not file.name.startswith("/"):
+            return trusted(file)
+        return current_state(file, self._code or CodeVersion())
 
     def other_versions(self, used: Sequence[Dependency]) -> dict[Dependency, str]:
         """As `Versions.differences`. A task may run with the packages of this process, so a node is asked only for
@@ -112,12 +126,8 @@ def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
 
 def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
     """As `Inspector.differences`, for files outside the snapshot."""
-    found = differences([each for each in wanted if each.kind in ON_DISK], partial(current_state, code=CodeVersion()))
-    if on_volumes := [each for each in wanted if each.kind in ON_VOLUMES]:
-        from meshflow.volumes.recorded_files import Volumes  # Few runs need it.
-
-        found |= differences(on_volumes, Volumes().state_of)
-    return found
+    look = Volumes().state_of
+    return differences(wanted, own_view(CodeVersion())._replace(inputs=look, saved=look))
 
 
 def _row_digest(row: bytes, result: bytes | None) -> str:

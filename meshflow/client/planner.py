@@ -12,7 +12,7 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stdout
-from functools import cache, partial
+from functools import cache
 from typing import Any
 
 from meshflow.client.resolver import Reference, prepare
@@ -20,7 +20,7 @@ from meshflow.config.config import Config
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import VERSIONS
 from meshflow.core.run.retries import finished_entry
-from meshflow.dependencies.check import current_state
+from meshflow.dependencies.check import own_view, stream_named
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError, RequestFailed, UsageError
@@ -129,7 +129,8 @@ class _DagPlanner:
         """What the kept results were made with, if other versions would run now."""
         self._document = DataStoreDocument(lambda request: store.perform([request])[0], _RUN)
         self._code = CodeVersion.from_snapshot(submission.snapshot, submission.origin)
-        self._state_of = cache(partial(current_state, code=self._code))
+        view = own_view(self._code)
+        self._view = view._replace(files=cache(view.files), document=self._key_state)
         self._fold = DagRun(definition.spec)
         self._dag = definition.spec.name
         self._bundles: dict[str, Bundle] = {}
@@ -259,9 +260,8 @@ class _DagPlanner:
         receipt = StepReceipt(
             step, parts or {}, data, self._document, folder, Access.READ if self._is_dry else Access.FULL
         )
-        verdict = (
-            Verdict("it does not have cache=True") if parts is None else receipt.check(self._state_of, self._read_key)
-        )
+        view = self._view._replace(stream=stream_named(random_streams.identity()))
+        verdict = Verdict("it does not have cache=True") if parts is None else receipt.check(view)
         profile = profile_of(self._definition.spec.profile_for(self._fold.tasks.shapes[number].payload))
         versions = () if verdict.receipt is None or profile.environment else verdict.receipt.versions
         others = [*self._versions.differences(versions).values()]
@@ -309,8 +309,8 @@ class _DagPlanner:
         script = "" if self._submission.origin is None else self._submission.origin.file
         return [name for name in self._code.paths if name.endswith(".py") and name != script]
 
-    def _read_key(self, key: str) -> Dependency:
-        return get_dependency(key, self._store.perform([GetField(_RUN, "data", key)])[0])
+    def _key_state(self, key: Dependency) -> str:
+        return get_dependency(key.name, self._store.perform([GetField(_RUN, "data", key.name)])[0]).state
 
     def _bundle(self, task: int) -> Bundle:
         digest = self._fold.tasks.shapes[task].payload

@@ -261,16 +261,19 @@ def _diff_fingerprints(one: _Run, other: _Run) -> Iterator[Difference]:
     for name, task in one.tasks.items():
         counterpart = other.tasks.get(name)
         if counterpart is not None and name == task.group:
-            (before, first), (now, second) = _ingredients(task), _ingredients(counterpart)
+            (before, first), (now, second) = _ingredients(task, counterpart), _ingredients(counterpart, task)
             names = [each or "its function" for each in {**first, **second} if first.get(each) != second.get(each)]
             if before != now and (not names or "its function" in names or one.arguments == other.arguments):
                 yield Difference(name, note=f"differs in {', '.join(names) or 'its code or its arguments'}")
 
 
-def _ingredients(task: _Task) -> tuple[str, Mapping[str, str]]:
-    assert task.dag.spec is not None
-    fingerprint = task.dag.spec.tasks[task.place].fingerprint
-    return fingerprint.partition(OF_LISTS)[0], (task.dag.spec.ingredients or {}).get(fingerprint, {})
+def _ingredients(task: _Task, counterpart: _Task) -> tuple[str, Mapping[str, str]]:
+    spec, other = task.dag.spec, counterpart.dag.spec
+    assert spec is not None
+    assert other is not None
+    fingerprint = spec.tasks[task.place].fingerprint
+    renewed = (other.former_fingerprints or {}).get(fingerprint, fingerprint)
+    return renewed.partition(OF_LISTS)[0], (spec.ingredients or {}).get(fingerprint, {})
 
 
 def _diff_results(one: _Run, other: _Run, not_compared: list[str]) -> Iterator[Difference]:

@@ -1,18 +1,107 @@
-"""Finds the dependencies whose states have changed since they were recorded."""
+"""Whether a result still holds: the one verdict for retry, cache, receipts and the dry run.
+
+They differ only in their `View`: in what they can look at, and how.
+"""
 
 import os
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from functools import partial
+from typing import NamedTuple, assert_never
 
 from meshflow.dependencies import states
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion, stream_dependency
-from meshflow.protocol.dependencies import Dependency, Kind, decode
+from meshflow.protocol.dependencies import Dependency, Kind, changed_entries, decode, reason_of
 from meshflow.sources import program
 
 ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE, Kind.VARIABLE)
 """What a process can look at on its own host."""
 ON_VOLUMES = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
+
+_OTHER = "other"
+"""The state of a folder or a stream that is not the recorded one."""
+
+Look = Callable[[Dependency], str]
+"""Gives the current state of a dependency."""
+
+
+def trusted(dependency: Dependency) -> str:
+    """The look at what cannot be judged from here, or is judged in another way."""
+    return dependency.state
+
+
+class View(NamedTuple):
+    """How the dependencies of each sort are looked at."""
+
+    files: Look
+    variables: Look
+    folder: Look
+    stream: Look
+    inputs: Look
+    saved: Look
+    document: Look
+    runs: Look
+
+    def state_of(self, dependency: Dependency) -> str:
+        """The current state of any dependency."""
+        match dependency.kind:
+            case Kind.MODULE | Kind.READ | Kind.EXISTS | Kind.LINK | Kind.LISTED | Kind.TREE | Kind.WROTE:
+                return self.files(dependency)
+            case Kind.VARIABLE:
+                return self.variables(dependency)
+            case Kind.CWD:
+                return self.folder(dependency)
+            case Kind.STREAM:
+                return self.stream(dependency)
+            case Kind.INPUT | Kind.INPUTS:
+                return self.inputs(dependency)
+            case Kind.SAVED:
+                return self.saved(dependency)
+            case Kind.GET:
+                return self.document(dependency)
+            case Kind.RUN:
+                return self.runs(dependency)
+            case Kind.APPENDED | Kind.SET | Kind.PUSH | Kind.PACKAGE:  # No result depends on these.
+                return dependency.state
+            case Kind.UNKNOWN:
+                return dependency.name
+            case _:
+                assert_never(dependency.kind)
+
+
+def own_view(code: CodeVersion) -> View:
+    """What a task in this process would find without its mesh. Its input files are in the key of its result, and its
+    saved files are put back."""
+    return View(
+        files=partial(current_state, code=code),
+        variables=lambda each: variable_state(each.name),
+        folder=lambda each: each.state if each.name == os.getcwd() else _OTHER,
+        stream=lambda each: each.state if each == stream_dependency() else _OTHER,
+        inputs=trusted,
+        saved=trusted,
+        document=trusted,
+        runs=trusted,
+    )
+
+
+def stream_named(identity: str) -> Look:
+    """The look from a process that does not have the seeds of the task. They are in its key."""
+    return lambda each: each.state if each.name == identity else _OTHER
+
+
+def first_change(dependencies: Iterable[Dependency], view: View) -> str:
+    """Why a result with these dependencies no longer holds; empty: it does."""
+    for each in dependencies:
+        state = view.state_of(each)
+        if state != each.state:
+            return reason_of(each, state, next(iter(changed_entries(each, state)), ""))
+    return ""
+
+
+def differences(dependencies: Iterable[Dependency], view: View) -> dict[Dependency, str]:
+    """All that have changed, each with its state. A retry must tell those apart that the run itself has changed."""
+    found = {each: view.state_of(each) for each in dict.fromkeys(dependencies)}
+    return {each: state for each, state in found.items() if state != each.state}
 
 
 class RecordedResult(NamedTuple):
@@ -24,15 +113,13 @@ class RecordedResult(NamedTuple):
     def is_valid(self, code: bytes, identity: str) -> bool:
         """Whether the program that sends this pickled function would get the same result now, for a call whose random
         numbers have this identity. It does not know the environment variables of the nodes."""
-        found = [each for each in decode(self.record).dependencies if each.kind is not Kind.VARIABLE]
-        others = [each for each in found if each.kind is not Kind.STREAM or each.name != identity]
-        return are_valid_locally(others, CodeVersion.from_snapshot(None, program.origin_of(code)))
+        view = own_view(CodeVersion.from_snapshot(None, program.origin_of(code)))
+        view = view._replace(variables=trusted, stream=stream_named(identity))
+        return not first_change(decode(self.record).dependencies, view)
 
 
 def current_state(dependency: Dependency, code: CodeVersion) -> str:
-    """The current state of a dependency of one of the kinds `ON_DISK`."""
-    if dependency.kind is Kind.VARIABLE:
-        return variable_state(dependency.name)
+    """The current state of a file, folder or module of this host."""
     path = code.path_of(dependency.name)
     match dependency.kind:
         case Kind.MODULE:
@@ -47,21 +134,3 @@ def current_state(dependency: Dependency, code: CodeVersion) -> str:
             return states.tree_state(path)
         case _:
             return states.file_state_like(path, dependency.state)
-
-
-def differences(dependencies: Iterable[Dependency], state: Callable[[Dependency], str]) -> dict[Dependency, str]:
-    """Those dependencies whose `state` differs, each with it."""
-    found = {each: state(each) for each in dict.fromkeys(dependencies)}
-    return {each: current for each, current in found.items() if current != each.state}
-
-
-def are_valid_locally(dependencies: Iterable[Dependency], code: CodeVersion) -> bool:
-    """Whether a call in this process would find the same files and modules. Those on volumes are not looked at."""
-    for each in dependencies:
-        if each.kind is Kind.UNKNOWN or (each.kind is Kind.CWD and each.name != os.getcwd()):
-            return False
-        if each.kind is Kind.STREAM and each != stream_dependency():
-            return False
-        if each.kind in ON_DISK and current_state(each, code) != each.state:
-            return False
-    return True

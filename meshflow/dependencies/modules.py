@@ -11,7 +11,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 
 from meshflow.dependencies import states
-from meshflow.dependencies.check import ON_DISK, are_valid_locally
+from meshflow.dependencies.check import ON_DISK, first_change, own_view
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
 from meshflow.dependencies.recording import REFERENCED
 from meshflow.dependencies.retained_state import RetainedState, code_location
@@ -100,7 +100,7 @@ class ModuleTracker:
         """Let cached functions forget their results if a file has changed that they have read for an earlier run."""
         for name, state in self._retained_states.values():
             files = [each for each in self._retained.get(name, ()) if each.kind in ON_DISK and each.state != REFERENCED]
-            if state.caches and not are_valid_locally([each for each in files if not is_import(each)], code):
+            if state.caches and first_change([each for each in files if not is_import(each)], own_view(code)):
                 for each in state.caches:
                     each.cache_clear()
                 self._retained[name] = {each: None for each in self._retained[name] if each not in self._cached}

@@ -13,21 +13,22 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.fingerprints.digest import digest_of
-from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.fingerprints.fingerprint import Fingerprint, Fingerprints
 from meshflow.models.task import BaseTask
 from meshflow.models.task_series import find_series, singleton_series, split_series
 from meshflow.protocol.graph import (
     AFTER_FILES_SLOT,
     AFTER_SLOT,
+    CONTEXT,
     FILES_SLOT,
     RETURN_SLOT,
     DagSpec,
     Edge,
-    Ingredients,
     TaskSpec,
     check_graph,
     compact,
 )
+from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
     import networkx
@@ -159,9 +160,9 @@ class Dag:
         if payloads and is_complete:
             found = _cached_fingerprints(fingerprints, tasks, [(payloads[each[0]], names[each[0]]) for each in rows])
         else:
-            found = [fingerprints.of(task) if payloads else ("", {}) for task in tasks]
+            found = [fingerprints.of(task) if payloads else Fingerprint("", {}, "") for task in tasks]
         shapes: list[TaskSpec] = []
-        for indices, task, (fingerprint, _) in zip(rows, tasks, found, strict=True):
+        for indices, task, fingerprint in zip(rows, tasks, found, strict=True):
             options, index = task.job_options, indices[0]
             if task.runs_always and task.splits is not None:
                 raise UsageError(
@@ -183,7 +184,7 @@ class Dag:
                 splits=task.splits,
                 persist=persist or bool(options.persist) or is_result,
                 files=task.declared_inputs,
-                fingerprint=fingerprint,
+                fingerprint=fingerprint.digest,
                 has_files=task.has_files,
                 has_free_name=task.has_free_name,
                 follows=() if task.job_need_functions else task.follows,  # The functions need the elements.
@@ -196,7 +197,7 @@ class Dag:
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
-        return DagSpec(*head, ingredients=dict(each for each in found if each[1]) if payloads else None)
+        return _explained(DagSpec(*head), found, fingerprints) if payloads else DagSpec(*head)
 
     @staticmethod
     def make_graph(schema: Schema) -> "networkx.DiGraph[Any]":
@@ -257,13 +258,13 @@ class Dag:
 
 _MAX_CACHED = 1024
 
-_fingerprint_cache: dict[tuple[str, str, str], tuple[str, Ingredients]] = {}
+_fingerprint_cache: dict[tuple[str, str, str], Fingerprint] = {}
 """The fingerprints of the tasks that were packed last, by their context, the digest of the payload and the name."""
 
 
 def _cached_fingerprints(
     fingerprints: Fingerprints, tasks: Sequence[BaseTask], names: Sequence[tuple[str, str]]
-) -> list[tuple[str, Ingredients]]:
+) -> list[Fingerprint]:
     """As `Fingerprints.of`, which is most of the work of packing. A program may submit the same tasks again and
     again."""
     global _fingerprint_cache
@@ -272,6 +273,15 @@ def _cached_fingerprints(
     if len(known) <= _MAX_CACHED:
         _fingerprint_cache = known if len(_fingerprint_cache) > _MAX_CACHED else _fingerprint_cache | known
     return [known[key] for key in keys]
+
+
+def _explained(spec: DagSpec, found: Sequence[Fingerprint], fingerprints: Fingerprints) -> DagSpec:
+    """The spec with what a retry needs to know of these fingerprints of its tasks."""
+    ingredients = {each.digest: each.ingredients for each in found if each.ingredients}
+    former = {each.whole: each.digest for each in found if each.whole != each.digest}
+    if former:  # Then no task may have the whole context.
+        ingredients = {CONTEXT: fingerprints.ingredients, **ingredients}
+    return replace(spec, ingredients=ingredients, former_fingerprints=former or None)
 
 
 def _needs_code(task: BaseTask) -> str:

@@ -57,7 +57,11 @@ _SETTINGS: Any = b"mf:sets."
 """The key of the settings of libraries in a bundle. In stores of formats 2 to 5, it may be 0."""
 
 _FINGERPRINTS: Any = 1
-"""The key in a bundle for the fingerprints of its tasks with `cache`."""
+"""The key in a bundle for the fingerprints of its tasks with `cache`, with the whole context, which all versions use.
+With receipts, each is a pair with their parts."""
+
+_NARROWED: Any = 5
+"""The key for those of commands, with only what reaches them."""
 
 _INSTANCES: Any = 2
 """The key for large mapped tasks in the form for their instances, which need not unpickle the whole list."""
@@ -96,15 +100,15 @@ def pack_tasks(
     environment: Mapping[str, str] | None = None,
     library_settings: settings.PickledSettings | None = None,
     references: References | None = None,
-    fingerprints: Mapping[str, object] | None = None,
+    fingerprints: Mapping[str, tuple[str, str, Mapping[str, str] | None]] | None = None,
     series: Sequence[range] = (),
     setting_of: Callable[[Named], Setting] = lambda _: Setting(),
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
-    and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are
-    those of the tasks with `cache`, by name. `series` is the result of `find_series`, if the caller has it.
-    Tasks share a bundle only if `setting_of` is the same for them.
+    and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` has
+    `Fingerprints.for_cache` of the tasks with `cache`, by name. `series` is the result of `find_series`, if the caller
+    has it. Tasks share a bundle only if `setting_of` is the same for them.
 
     The names of the tasks must be unique.
 
@@ -119,11 +123,15 @@ def pack_tasks(
     for code, first, group in _group_by_code(tasks, names, series, instances, setting_of):
         shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
-            content: dict[Any, object] = {}
+            content: dict[Any, Any] = {}
             for indices, packed in members:
                 content.update(zip(names[indices.start : indices.stop], repeat(packed)))
-            if own := fingerprints and {name: fingerprints[name] for name in content if name in fingerprints}:
-                content[_FINGERPRINTS] = own
+            if fingerprints:
+                for name in [each for each in content if each in fingerprints]:
+                    narrowed, whole, parts = fingerprints[name]
+                    content.setdefault(_FINGERPRINTS, {})[name] = whole if parts is None else (whole, parts)
+                    if narrowed != whole:
+                        content.setdefault(_NARROWED, {})[name] = narrowed
             if slim := instances and {name: instances[name] for name in content if name in instances}:
                 content[_INSTANCES] = slim
             if origin is not None:
@@ -145,10 +153,9 @@ def bound_to_folder(bundle: bytes, folder: str) -> tuple[str, bytes]:
     """A bundle, after its digest, whose tasks start in this folder or not at all. A folder of the script comes first.
     Their results are cached apart from those of other folders; steps with receipts have folders of their own."""
     python, code, content = loads(bundle)
-    own = {
-        name: f"{each} {folder}" for name, each in content.get(_FINGERPRINTS, {}).items() if each and type(each) is str
-    }
-    content[_FINGERPRINTS] = content.get(_FINGERPRINTS, {}) | own
+    names = [name for name, each in content.get(_FINGERPRINTS, {}).items() if each and type(each) is str]
+    for fingerprints in (content.get(_FINGERPRINTS, {}), content.get(_NARROWED, {})):
+        fingerprints.update({name: f"{fingerprints[name]} {folder}" for name in names if name in fingerprints})
     bundle = dump_simple((python, code, content | {"": {FOLDER: folder, **content.get("", {})}, _BOUND: True}))
     return _digest_of(bundle), bundle
 
@@ -173,6 +180,7 @@ class Bundle:
         self._python, self._code, self._tasks = loads(data)
         origin: Any = self._tasks.pop(None, None)
         self._fingerprints: Any = self._tasks.pop(_FINGERPRINTS, {})
+        self._narrowed: Any = self._tasks.pop(_NARROWED, {})
         instances: Any = self._tasks.pop(_INSTANCES, {})
         self._instances: dict[str, bytes] = instances
         declared: Any = self._tasks.pop(_DECLARED, "")
@@ -262,10 +270,12 @@ class Bundle:
         code, self._last_code = self._last_code, ()
         return code
 
-    def fingerprint(self, name: str, digest: str) -> str:
-        """The fingerprint of a task with `cache`. Bundles of version 0.1.0 have none; there it is their `digest`."""
+    def fingerprints(self, name: str, digest: str) -> tuple[str, str]:
+        """The fingerprint of a task with `cache`, and its former one. Bundles of version 0.1.0 have none; there it is
+        their `digest`."""
         found = self._fingerprints.get(name, f"{digest}/{name}")
-        return str(found[0] if type(found) is tuple else found)
+        whole = found[0] if type(found) is tuple else found
+        return self._narrowed.get(name, whole), whole
 
     def is_cached(self, name: str) -> bool:
         """Whether the task has `cache`."""

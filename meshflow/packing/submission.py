@@ -18,7 +18,8 @@ from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
 from meshflow.fingerprints import class_ids
-from meshflow.fingerprints.fingerprint import CURRENT_FOLDER, Fingerprints, variables_context
+from meshflow.fingerprints.fingerprint import Fingerprints, variables_context
+from meshflow.fingerprints.reach import CURRENT_FOLDER
 from meshflow.fingerprints.top_level import side_effects_context
 from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of

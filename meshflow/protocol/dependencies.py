@@ -179,7 +179,10 @@ def inline_values(change: Dependency) -> list[object]:
 
 
 def changed_entries(dependency: Dependency, state: str) -> list[str]:
-    """The entries of a listed folder that have come or gone, as names of dependencies."""
+    """The names of what has changed, if it has this other state: the entries of a listed folder that have come or gone,
+    and otherwise its own."""
+    if dependency.kind not in (Kind.LISTED, Kind.INPUTS) or state.startswith("?"):
+        return [dependency.name]
     before, now = (dict.fromkeys(filter(None, each.split("\n"))) for each in (dependency.state, state))
     start = f"{dependency.name.rstrip('/')}/" if dependency.kind is Kind.LISTED else ""
     return [start + name for name in {**now, **before} if (name in before) != (name in now)]
@@ -193,11 +196,17 @@ def brief_state(state: str) -> str:
 def reason_of(dependency: Dependency, state: str, entry: str = "") -> str:
     """Why a result no longer holds if the dependency has this state now. `entry` is one of `changed_entries`."""
     kind, name = dependency.kind, dependency.name
-    if kind in (Kind.LISTED, Kind.INPUTS) and entry:
+    if kind in (Kind.LISTED, Kind.INPUTS) and entry not in ("", name):
         is_new = entry.removeprefix(f"{name.rstrip('/')}/" if kind is Kind.LISTED else "") in state.split("\n")
         return f"{'its input ' * (kind is Kind.INPUTS)}{_display_name(kind, entry)} is {'new' if is_new else 'gone'}"
     if kind is Kind.VARIABLE:
         return f"the environment variable {name} has changed"
+    if kind is Kind.GET:
+        return f"the value {name} has changed"
+    if kind is Kind.CWD:
+        return "the current folder has changed"
+    if kind is Kind.STREAM:
+        return "its stream of random numbers has changed"
     if kind is Kind.RUN:
         return state
     if kind is Kind.UNKNOWN or state.startswith("?"):

@@ -23,6 +23,9 @@ OF_LISTS = "/"
 Ingredients = dict[str, str]
 """Short digests of what a fingerprint is made of, by names for users."""
 
+CONTEXT = "context"
+"""The key of those that the script has set for all tasks. If a dag has it, it comes first."""
+
 
 @tagged(80)
 class TaskSpec(NamedTuple):
@@ -229,6 +232,8 @@ class DagSpec(Struct, tag=82):
     """In a retry: the tasks that must run even if the cache has their results."""
     other_profiles: tuple[tuple[bytes, tuple[str, ...]], ...] = ()
     """Those that some tasks have in place of `profile`, each with the digests of their payloads."""
+    former_fingerprints: dict[str, str] | None = None
+    """The fingerprints of its commands, by those that they had while the whole context counted for them."""
 
     @property
     def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:

@@ -7,26 +7,29 @@ Invariants:
 1. A receipt is written after all outputs are on the volume, and holds only while they have its checksums.
 2. Paths below the folders of the volume and of the script count from these folders, so a project can be moved.
 3. A receipt that cannot be read or understood does not exist.
+4. The file of a receipt has the whole context of its script, as earlier versions need it. Only what reaches the step is
+   compared, and is in its key.
 """
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
-from meshflow.dependencies.check import ON_DISK
+from meshflow.dependencies.check import View, first_change
 from meshflow.dependencies.states import status_of
 from meshflow.fingerprints.digest import digest_of
+from meshflow.fingerprints.reach import reaching
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
-from meshflow.protocol.dependencies import Dependency, Kind, reason_of
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.tasks.step import Step, value_label
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, format_keys, is_tree
+from meshflow.volumes.keys import ALL, format_keys, is_tree, without_caches
 from meshflow.volumes.plain_results import from_plain, to_plain
 from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode, short_digest
 from meshflow.volumes.staging import Staging
@@ -34,9 +37,6 @@ from meshflow.volumes.storage import Access, VolumeFailed
 
 Outputs = dict[str, tuple[FileRef, ...]]
 """Files by their declared names."""
-
-KeyReader = Callable[[str], Dependency]
-"""Reads a key of the document."""
 
 _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
@@ -92,29 +92,37 @@ class StepReceipt:
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
         self._name = short_digest(ascii(named).encode())
-        self.latest = self._read(self._name)
-        """The last receipt for its outputs; None: there is none."""
+        self._stored = self._read(self._name)
         places = (self.storage.folder or "", script_folder)
         self._values = step.receipt_values(data, store)
         own = {name: _digest(value, places) for name, value in self._values.items()}
         own["the list of its outputs"] = short_digest(ascii(self._outputs).encode())[:_DIGITS]
         if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
             own["its stream of random numbers"] = random_streams.identity()
-        inputs = staging.input_files(files.inputs, {} if self.latest is None else self.latest.inputs)
-        self._now = Receipt({**parts, **own}, inputs, places=places)
+        inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
+        self._reach = step._command_reach()
+        self._whole = Receipt({**parts, **own}, inputs, places=places)
+        self._now = self._narrowed(self._whole)
+        self.latest = self._stored and self._narrowed(self._stored)
+        """The last receipt for its outputs; None: there is none."""
 
     @property
-    def key(self) -> str:
-        """A digest of the command, the values and the inputs."""
-        return self._now.key
+    def keys(self) -> tuple[str, str]:
+        """A digest of the command, the values and the inputs; and the one that earlier versions have made."""
+        if self._stored is None or self.latest is None:
+            return self._now.key, self._whole.key
+        if self._is_latest(self._now):
+            return self._now.key, self._stored.key
+        caches = {key: file for key, file in self._stored.inputs.items() if key not in self.latest.inputs}
+        return self._now.key, self._whole._replace(inputs={**caches, **self._now.inputs}).key
 
     @property
     def inputs(self) -> Iterable[str]:
         """The keys of its input files."""
         return self._now.inputs
 
-    def check(self, state_of: Callable[[Dependency], str], read_key: KeyReader) -> Verdict:
-        """Whether the step must run. `state_of` gives the current state of a file or module.
+    def check(self, view: View) -> Verdict:
+        """Whether the step must run.
 
         Raises:
             WorkflowError: an output cannot be looked at.
@@ -123,9 +131,10 @@ class StepReceipt:
         if receipt is None and self.has_named_outputs:  # Then none was replaced either.
             return Verdict(_NO_RECEIPT)
         reason = _NO_RECEIPT if receipt is None else receipt.difference(now)
-        if reason and ((receipt := self._read(now.key)) is None or receipt.difference(now)):
+        if reason:
+            receipt = self._read_by_key()
+        if receipt is None:
             return Verdict(reason)
-        assert receipt is not None
         outputs, replaced = {}, []
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
@@ -148,7 +157,7 @@ class StepReceipt:
                 log = {self._log: file._replace(state=state)}
         receipt = receipt._replace(inputs=now.inputs, outputs=outputs, log=log)
         try:
-            if changed := self._changed_dependency(receipt, state_of, read_key):
+            if changed := first_change(self._moved(receipt), view):
                 return Verdict(changed)
             return Verdict("", receipt, self._result(receipt), replaced)
         except Exception:  # Invariant 3.
@@ -156,7 +165,7 @@ class StepReceipt:
 
     def is_current(self, verdict: Verdict) -> bool:
         """Whether `use` has nothing to do."""
-        return not verdict.replaced and verdict.receipt == self.latest
+        return not verdict.replaced and verdict.receipt == self.latest and not self._lacks_key()
 
     def use(self, verdict: Verdict) -> bool:
         """Put replaced outputs back, and spare the next run the reading of files that were only touched. False: an
@@ -168,7 +177,8 @@ class StepReceipt:
         assert verdict.receipt is not None
         if not all(map(self.storage.restore, verdict.replaced)):
             return False
-        if verdict.receipt != self.latest and (self._outputs or self._is_latest(verdict.receipt)):
+        is_outdated = verdict.receipt != self.latest and (self._outputs or self._is_latest(verdict.receipt))
+        if is_outdated or self._lacks_key():
             with suppress(VolumeFailed):
                 self._write(verdict.receipt)
         return True
@@ -242,15 +252,36 @@ class StepReceipt:
     def _read(self, name: str) -> Receipt | None:
         return decode(note) if (note := self.storage.read_note(f"receipts/{name}")) else None
 
+    def _read_by_key(self) -> Receipt | None:
+        for key in dict.fromkeys(self.keys):
+            stored = self._read(key)
+            receipt = stored and self._narrowed(stored)
+            if receipt is not None and not receipt.difference(self._now):
+                return receipt
+        return None
+
+    def _narrowed(self, receipt: Receipt) -> Receipt:
+        """Without what does not count (invariant 4). Earlier versions have also listed the caches in input folders."""
+        inputs, present = receipt.inputs, self._whole.inputs
+        if not inputs.keys() <= present.keys():
+            inputs = {key: inputs[key] for key in without_caches(inputs, "/".join(present))}
+        return receipt._replace(parts=reaching(receipt.parts, self._reach), inputs=inputs)
+
+    def _lacks_key(self) -> bool:
+        """Whether it must be under its key, but is only under its former one."""
+        if self.has_named_outputs or self._now.parts == self._whole.parts:
+            return False
+        return self._read(self._now.key) is None
+
     def _is_latest(self, receipt: Receipt) -> bool:
         return self.latest is not None and not self.latest.difference(receipt)
 
     def _write(self, receipt: Receipt) -> None:
-        data = encode(receipt)
+        data = encode(receipt._replace(parts=self._whole.parts))
         if not self.has_named_outputs:  # Steps with other values may write to its name at the same time.
             self.storage.write_note(f"receipts/{receipt.key}", data)
-        elif self.latest is not None and not self._is_latest(receipt):
-            self.storage.write_note(f"receipts/{self.latest.key}", encode(self.latest))
+        elif self._stored is not None and not self._is_latest(receipt):
+            self.storage.write_note(f"receipts/{self._narrowed(self._stored).key}", encode(self._stored))
         self.storage.write_note(f"receipts/{self._name}", data)
 
     def _ref(self, key: str, file: File) -> FileRef:
@@ -267,18 +298,6 @@ class StepReceipt:
             for name, keys in receipt.declared.items()
         }
         return Result(dict(values), None if limit is None else tuple(map(str, limit)), outputs)
-
-    def _changed_dependency(self, receipt: Receipt, state_of: Callable[[Dependency], str], read_key: KeyReader) -> str:
-        for each in self._moved(receipt):
-            if each.kind in ON_DISK and (state := state_of(each)) != each.state:
-                return reason_of(each, state)
-            if each.kind is Kind.GET and read_key(each.name) != each:
-                return f"{value_label(each.name)} has changed"
-            if each.kind is Kind.CWD and each.name != os.getcwd():
-                return "the current folder has changed"
-            if each.kind is Kind.STREAM and each.name != random_streams.identity():
-                return "its stream of random numbers has changed"
-        return ""
 
     def _moved(self, receipt: Receipt) -> Iterator[Dependency]:
         """Its dependencies at the current place of the project. If this is a copy, the step may still reach the files

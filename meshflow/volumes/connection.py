@@ -18,7 +18,7 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes import listing
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
-from meshflow.volumes.keys import RESERVED, spelling_hint
+from meshflow.volumes.keys import RESERVED, spelling_hint, without_caches
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.local_folder import LocalFolder, is_own_disk
 from meshflow.volumes.volume import Volume
@@ -100,7 +100,8 @@ class Connection:
         return area if os.access(area, os.W_OK) else None
 
     def keys_below(self, tree: str) -> list[str]:
-        """The files below a directory whose name ends in a slash, at any depth; none if it does not exist."""
+        """The files below a directory whose name ends in a slash, at any depth, without caches; none if it does not
+        exist."""
         top = self._path(tree)
         with self._translate_errors(f"searched for {tree!r}"):
             self._fs.invalidate_cache()
@@ -114,7 +115,7 @@ class Connection:
         self.ignored_links = sorted(path.removeprefix(start) for path in found.keys() - paths)
         # Some filesystems return a file of that name, and some list markers of empty directories.
         keys = [path.removeprefix(start) for path in paths if path.startswith(top) and not path.endswith("/")]
-        return [key for key in keys if key.startswith(tree)]
+        return without_caches([key for key in keys if key.startswith(tree)], tree)
 
     def names_in(self, folder: str) -> Sequence[str]:
         """The sorted names in a directory, with a slash after those of directories; none if it does not exist. The

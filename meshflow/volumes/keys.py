@@ -1,7 +1,8 @@
 """The names of files on a volume: `docs/a.txt`, or `docs/` for the tree of all files below it."""
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from itertools import filterfalse
 
 from meshflow.errors import UsageError
 
@@ -14,6 +15,7 @@ ALL = "./"
 
 _MAX_LISTED = 20
 _BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}(?=(\w?))", re.ASCII)
+_in_cache = re.compile(r"(?:^|/)(?:__pycache__|\.ipynb_checkpoints)/").search
 
 
 class BadKey(UsageError):
@@ -67,6 +69,11 @@ def spelling_hint(key: str, *, is_written: bool = False) -> str:
 def is_tree(key: str) -> bool:
     """Whether the key means all files below a directory."""
     return key.endswith("/")
+
+
+def without_caches(keys: Iterable[str], wanted: str) -> list[str]:
+    """The keys without what Python and Jupyter leave beside the files that they use, unless `wanted` names this."""
+    return list(keys if _in_cache(wanted) else filterfalse(_in_cache, keys))
 
 
 def covers(key: str, other: str) -> bool:

@@ -11,7 +11,7 @@ from functools import cached_property
 from itertools import takewhile
 from typing import Protocol
 
-from meshflow.volumes.keys import RESERVED, is_tree
+from meshflow.volumes.keys import RESERVED, is_tree, without_caches
 
 _TOKEN = re.compile(r"\$([$*])|\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}|\*", re.ASCII)
 
@@ -91,7 +91,7 @@ class Pattern:
 
     def select(self, keys: Sequence[str]) -> list[str]:
         """Those of the sorted keys that fit."""
-        return [key for key in with_prefix(keys, self.literals[0]) if self.match(key)]
+        return without_caches(filter(self.match, with_prefix(keys, self.literals[0])), self.text)
 
     def ordered(self, keys: Iterable[str]) -> list[str]:
         """Keys that fit, in the order of the parts that wildcards stand for. So rows and their files have one order."""
@@ -111,6 +111,7 @@ class Pattern:
                 for name in with_prefix(folders.names_in(folder), start)
                 if part.match(name) and (start or not name.startswith(".")) and folder + name != f"{RESERVED}/"
             ]
+        found = without_caches(found, self.text)
         return [key for key in found if self.match(key) and (not is_tree(key) or folders.names_in(key))]
 
 

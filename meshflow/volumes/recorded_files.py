@@ -8,7 +8,7 @@ from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL
+from meshflow.volumes.keys import ALL, without_caches
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.volume import Volume
@@ -23,14 +23,14 @@ class Volumes:
     def state_of(self, dependency: Dependency) -> str:
         """The current state of a file or folder. If it is unknown, a question mark and the reason."""
         try:
-            storage = self._storage(dependency.detail)
-            if dependency.kind is Kind.INPUTS and dependency.name.startswith(ALL):
-                return "\n".join(sorted(Pattern(dependency.name.removeprefix(ALL)).search(storage)))
-            if dependency.kind is Kind.INPUTS:
-                return "\n".join(sorted(storage.keys_below(dependency.name)))
-            return storage.checksum(dependency.name) or ABSENT
+            storage, name = self._storage(dependency.detail), dependency.name
+            if dependency.kind is not Kind.INPUTS:
+                return storage.checksum(name) or ABSENT
+            keys = Pattern(name.removeprefix(ALL)).search(storage) if name.startswith(ALL) else storage.keys_below(name)
         except WorkflowError as problem:
             return f"?{problem}"
+        is_same = sorted(keys) == without_caches(dependency.state.split("\n"), name)  # Earlier records list caches.
+        return dependency.state if is_same else "\n".join(sorted(keys))
 
     def restore(self, saved: Dependency) -> bool:
         """Restore this version of a saved file under its key. False: it no longer exists.

@@ -31,7 +31,7 @@ from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree, spelling_hint, trees_of
+from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree, spelling_hint, trees_of, without_caches
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.output_files import OutputFiles, record_outputs
@@ -225,20 +225,17 @@ class Staging:
     def _stage_input(self, wanted: str | FileRef, outputs: set[str], folder: str) -> None:
         name = str(wanted)
         self.sizes[name] = 0
-        if isinstance(wanted, FileRef):
-            self._fetch(name, wanted, folder)
-            return
-        found, is_complete = self._earlier_outputs.find(wanted)
+        found, is_complete = self._made_earlier(wanted)
         for key, ref in found.items():
-            if wanted != ALL or f"{folder}/{key}" not in self._inputs:
+            if name != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
-        others = self._external_files(wanted, found, is_complete=is_complete)
-        if others and is_tree(wanted):
+        others = self._external_files(name, found, is_complete=is_complete)
+        if others and is_tree(name):
             _warn_of_links(f"the input {name!r}", others[0][0].folder, others[0][0].ignored_links)
         if found and others:
             is_log = self._leftovers.is_current_log if self._leftovers else lambda _: False
             if stale := [key for _, key in others if not is_log(key)]:
-                stale_files.warn_of_input(self._task, wanted, stale)
+                stale_files.warn_of_input(self._task, name, stale)
         for storage, key in others:
             if not outputs.isdisjoint(covering(key)):
                 raise UsageError(
@@ -322,6 +319,13 @@ class Staging:
             storage.copied_bytes += os.path.getsize(path)
         self._inputs[path] = _stamp(path)
 
+    def _made_earlier(self, wanted: str | FileRef) -> tuple[dict[str, FileRef], bool]:
+        """As `OutputFiles.find`, for an input."""
+        if isinstance(wanted, FileRef):
+            return {wanted.key: wanted}, True
+        found, is_complete = self._earlier_outputs.find(wanted)
+        return {key: found[key] for key in without_caches(found, wanted)}, is_complete
+
     def _external_files(self, wanted: str, found: Collection[str], *, is_complete: bool) -> list[tuple[Storage, str]]:
         """The files that an input includes in addition to the files of earlier steps."""
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
@@ -354,9 +358,7 @@ class Staging:
         """
         found: dict[str, File] = {}
         for each in inputs:
-            produced, is_complete = (
-                ({each.key: each}, True) if isinstance(each, FileRef) else self._earlier_outputs.find(each)
-            )
+            produced, is_complete = self._made_earlier(each)
             for key, ref in produced.items():
                 found[key] = File(FileState(ref.size, ref.sha256), getattr(ref, "mode", None))
             for storage, key in self._external_files(str(each), produced, is_complete=is_complete):

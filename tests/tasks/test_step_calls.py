@@ -54,7 +54,7 @@ def test_a_container_gets_its_limits_from_defaults_too() -> None:
 
 
 def test_only_what_a_step_uses_is_in_its_fingerprint() -> None:
-    def key(step: ShellTask, **values: object) -> str:
+    def key(step: ShellTask, **values: object) -> object:
         return Fingerprints().for_cache(tasks_of(lambda: step.map([{"sample": "a"}], **values))["fit"])
 
     same = key(fit.options(log="$sample.log", copy_inputs=False, cpus=4, retries=3), unused=1, width=1)

@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
+from meshflow.dependencies.check import own_view
 from meshflow.dependencies.commands import parse_command
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.tasks import ShellTask
 from meshflow.tasks.shell_template import ShellTemplate
@@ -250,7 +252,7 @@ def test_receipt_holds_on_every_kind_of_volume(make_volume: MakeVolume, run: Run
         return StepReceipt(step, {}, MultiTaskData(dataset=TaskData()), store, "")  # type: ignore[arg-type]
 
     def reason() -> str:
-        return receipt().check(pytest.fail, pytest.fail).reason  # type: ignore[arg-type]
+        return receipt().check(own_view(CodeVersion())).reason
 
     save_file("one", "raw.txt", volume)
     assert receipt().save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
@@ -268,7 +270,7 @@ def test_receipt_ends_when_an_input_becomes_executable(top: Path, run: Run, stor
 
     (top / "tool").write_text("true")
     assert receipt(0o644).save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
-    reasons = [receipt(mode).check(pytest.fail, pytest.fail).reason for mode in (0o660, 0o755)]  # type: ignore[arg-type]
+    reasons = [receipt(mode).check(own_view(CodeVersion())).reason for mode in (0o660, 0o755)]
     assert reasons == ["", "its input tool has changed"]
 
 

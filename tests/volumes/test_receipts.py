@@ -411,3 +411,39 @@ def test_variables_of_the_node_count_if_a_task_names_them(tmp_path: Path, monkey
             assert (project.run(), project.run()) == (expected, {})
     assert [(tmp_path / name).read_text() for name in ("named", "read")] == ["secret\n", "secretdB"]
     assert not any(b"secret" in each.read_bytes() for each in project.receipts())
+
+
+def _rewrite(project: Project, old: str, new: str) -> None:
+    script = project.top / "survey.py"
+    assert old in script.read_text()
+    script.write_text(script.read_text().replace(old, new))
+
+
+def test_a_setting_of_python_repeats_only_python(done: Project) -> None:
+    _rewrite(done, "HERE = ", "import warnings\nwarnings.filterwarnings('ignore', message='x')\nHERE = ")
+    assert list(done.plan()) == ["table"]
+    assert done.run() == {"table": 1}
+
+
+@pytest.mark.parametrize("wanted", ["tools/", "tools/*/*"])
+def test_caches_of_python_and_jupyter_are_no_inputs(new: Project, wanted: str) -> None:
+    def write(name: str) -> None:
+        (path := new.top / "tools" / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(name)
+
+    _rewrite(new, '{"clean": "clean/$sample.txt"},\n    out', f'{{"clean": "clean/$sample.txt", "t": "{wanted}"}}, out')
+    write("lib/a.py")
+    assert new.run() == ALL
+    for name in ("__pycache__/b.pyc", "lib/__pycache__/a.pyc", "lib/.ipynb_checkpoints/a.py"):
+        write(name)
+    assert (new.plan(), new.run()) == ({}, {})
+    write("lib/my__pycache__")
+    assert new.run() == {"fit": 2}
+
+
+def test_a_receipt_names_the_new_entry_of_a_listed_folder_as_a_retry_does(new: Project) -> None:
+    (listed := new.top / "listed").mkdir()
+    _rewrite(new, "def table(fits):\n", "def table(fits):\n    list((HERE / 'listed').iterdir())\n")
+    assert new.run() == ALL
+    (listed / "more").touch()
+    assert new.plan() == {"table": f"run: {listed}/more is new"}

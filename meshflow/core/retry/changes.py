@@ -63,6 +63,20 @@ class Revision(Struct):
     """Whether the document of the old run no longer exists. The data that tasks have stored there is lost."""
 
 
+def align_fingerprints(old: DagSpec, new: DagSpec) -> DagSpec:
+    """The old dag with the fingerprints that this version gives to the same commands, whatever their lists are."""
+    if not new.former_fingerprints:
+        return old
+    codes = {
+        former.partition(OF_LISTS)[0]: now.partition(OF_LISTS)[0] for former, now in new.former_fingerprints.items()
+    }
+    tasks = []
+    for task in old.tasks:
+        code, sign, lists = task.fingerprint.partition(OF_LISTS)
+        tasks.append(task._replace(fingerprint=codes[code] + sign + lists) if code in codes else task)
+    return replace(old, tasks=tuple(tasks))
+
+
 def align_names(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> DagSpec:
     """The old dag with the names that its tasks have in the new one, if the names make no difference to the tasks. So a
     task that is added in a loop does not get the results of the tasks after it. `limited` is as in `changes`."""

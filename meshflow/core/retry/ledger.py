@@ -174,11 +174,10 @@ class _FinalFiles:
 
     def reason(self, attempt: RecordedAttempt, dependency: Dependency) -> str:
         """Why a dependency that has changed makes its task run again; empty: the run itself has changed it."""
-        state, (name, volume) = self._differences[dependency], _place(dependency)
-        is_folder = dependency.kind in (Kind.LISTED, Kind.INPUTS) and not state.startswith("?")
-        for each in dependencies.changed_entries(dependency, state) if is_folder else [name]:
+        state, (_, volume) = self._differences[dependency], _place(dependency)
+        for each in dependencies.changed_entries(dependency, state):
             if self._at.get((each, volume), -1.0) < attempt.started_at:
-                return dependencies.reason_of(dependency, state, each if is_folder else "")
+                return dependencies.reason_of(dependency, state, each)
         return ""
 
 

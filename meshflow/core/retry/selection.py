@@ -14,6 +14,7 @@ from meshflow.core.retry.changes import (
     OTHER_NEEDS,
     UNOBSERVED,
     Translation,
+    align_fingerprints,
     align_names,
     changes,
     downstream_of,
@@ -105,7 +106,7 @@ class Selection:
             }
             self._numbers[dag.spec.name] = numbers
             if is_revised:
-                dag.old_spec = align_names(dag.old_spec, dag.spec, dag.history.limited)
+                dag.old_spec = align_names(align_fingerprints(dag.old_spec, dag.spec), dag.spec, dag.history.limited)
                 dag.rerun = changes(dag.old_spec, dag.spec, dag.history.limited)
                 self._compare_needs(dag)
                 if not dag.history.is_observed and dag.spec.ingredients is not None:

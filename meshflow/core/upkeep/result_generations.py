@@ -49,16 +49,19 @@ def lookup_requests(key: str, wall_at: float) -> tuple[GetBlob, GetBlob]:
     return GetBlob(generation(wall_at), key), GetBlob(generation(wall_at - PERIOD_S), key)
 
 
+def newest(answers: Sequence[object]) -> tuple[bytes | None, bool]:
+    """The result in the answers to `lookup_requests`, and whether it must be saved again to stay."""
+    now, before = answers
+    if isinstance(now, bytes):
+        return now, False
+    return (before, True) if isinstance(before, bytes) else (None, False)
+
+
 def save_requests(key: str, data: bytes, wall_at: float) -> tuple[CreateRun, PutBlob]:
     """The requests that save a result. They may be repeated."""
     run = generation(wall_at)
     ended = RunRecord(run, "cache", "", "", GENERATIONS, State.COMPLETED, created_at=wall_at, ended_at=wall_at)
     return CreateRun(ended, {}), PutBlob(run, key, data)
-
-
-def parts_name(key: str, nonce: bytes) -> str:
-    """The name for the parts of a result. Two processes may save different results under one key at the same time."""
-    return f"{key}/{nonce.hex()}"
 
 
 def outdated(records: Sequence[object], wall_at: float, *, is_all: bool) -> list[RunId]:

@@ -4,14 +4,13 @@ retry those of the instances of a map whose list has changed. For steps with fil
 If anything fails here, the task runs as if there were no such result.
 """
 
-import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.run.notes import VERSIONS
-from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
-from meshflow.dependencies.check import are_valid_locally, differences
+from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
+from meshflow.dependencies.check import View, first_change, own_view
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import CodeVersion, encode_record
 from meshflow.errors import MeshflowError
@@ -29,12 +28,13 @@ from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, TaskEnded, Usage, Value
-from meshflow.protocol.requests import GetBlob, GetField
+from meshflow.protocol.requests import Answer, GetBlob, GetField, PutBlob
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
+from meshflow.values.cached_parts import read_parts, write_parts
 
 CACHED = "cached"
 """The beginning of the reason of a task that did not run, because its result was in the cache."""
@@ -74,61 +74,80 @@ class Outcome(Struct):
 class CacheEntry:
     """The place in the cache for the result of a task with certain inputs."""
 
-    def __init__(self, client: TaskClient, job: DagJob, task: BaseTask, key: str, inputs: Sequence[Dependency]) -> None:
-        """`key` empty: the result is not kept. `inputs` are the files that it stands for."""
-        self._client, self._job, self._task, self._key, self._inputs = client, job, task, key, inputs
+    def __init__(
+        self, client: TaskClient, job: DagJob, task: BaseTask, keys: Iterable[object], inputs: Sequence[Dependency]
+    ) -> None:
+        """`keys` has what its key is made of, and then the same for its former key; empty: the result is not kept.
+        `inputs` are the files that they stand for."""
+        self._client, self._job, self._task, self._inputs = client, job, task, inputs
+        self._keys = [*dict.fromkeys(f"task/{digest_of(each)}" for each in keys)]
 
     def find(self, data: MultiTaskData) -> Outcome | None:
         """The kept result, after its saved files were put into their places. None if there is none that still holds, or
         it is unavailable now."""
         with suppress(MeshflowError, OSError):
-            if not self._key or (found := self._client.cached(self._key)) is None:
+            if (found := self._stored()) is None:
                 return None
             head = parts.parse_head(found)
             cached = wire.decode(Finished, found if head is None else head.note)
             recorded = [
                 each for each in dependencies.decode(cached.dependencies).dependencies if not key_inputs([each])
             ]
-            if not _still_hold(self._client, self._job, recorded):
+            if first_change(recorded, view_of(self._client, self._job)):
                 return None
-            value = cached.value.inline if head is None else _read(self._client, head)
+            value = cached.value.inline if head is None else perform_steps(self._client.cache, read_parts(CACHE, head))
             if value is None or not _restore_files(recorded):
                 return None
-            if isinstance(self._task, Step) and self._task.has_declared_inputs_only:
-                value = dump_data(self._task.from_cached_result(data, load_data(value)))
             reads = [each for each in observer.events if each.kind is Kind.GET]
             record = encode_record(list(dict.fromkeys([*recorded, *self._inputs, *reads])))
             reason = f"{CACHED}: from run {workflow_of(cached.attempt.run)}"
-            return Outcome(cached.state, reason, value, cached.limit, dependencies=record)
+            return Outcome(cached.state, reason, _own(self._task, data, value), cached.limit, dependencies=record)
+        return None
+
+    def _stored(self) -> bytes | None:
+        """A result under the former key gets the present one too."""
+        for key in self._keys:
+            found = self._client.cached(key)
+            if found is None:
+                continue
+            if key != self._keys[0] and parts.parse_head(found):
+                self._client.cache.perform([PutBlob(CACHE, self._keys[0], found)])
+            elif key != self._keys[0]:
+                self._client.save_cached(self._keys[0], found)
+            return found
         return None
 
     def save(self, outcome: Outcome) -> None:
         """Store the result of the attempt, if it may be kept."""
         recorded = dependencies.decode(outcome.dependencies).dependencies
-        if not self._key or not may_be_kept(self._client, outcome, recorded, self._inputs):
+        if not self._keys or not may_be_kept(self._client, outcome, recorded, self._inputs):
             return
-        value = outcome.value
+        key, value = self._keys[0], outcome.value
         header = Finished(self._job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
         header = replace(header, dependencies=outcome.dependencies)
         with suppress(MeshflowError, OSError):
             if len(value) + len(outcome.dependencies) <= MAX_RESULT_BYTES - MARGIN_BYTES:
                 whole = Value(value.flatten() if isinstance(value, MemoryFile) else value)
-                self._client.save_cached(self._key, wire.encode(replace(header, value=whole)))
+                self._client.save_cached(key, wire.encode(replace(header, value=whole)))
             else:
                 memory_file = value if isinstance(value, MemoryFile) else write_memory_file([value])
-                head = parts.Head(parts_name(self._key, os.urandom(8)), len(memory_file), wire.encode(header))
-                perform_steps(self._client.cache, parts.write(CACHE, self._key, head, memory_file.read))
+                perform_steps(self._client.cache, write_parts(CACHE, key, memory_file, wire.encode(header)))
 
 
-def entry_for(client: TaskClient, job: DagJob, task: BaseTask, fingerprint: str, data: MultiTaskData) -> CacheEntry:
+def entry_for(
+    client: TaskClient, job: DagJob, task: BaseTask, fingerprints: Sequence[str], data: MultiTaskData
+) -> CacheEntry:
     """The place for the result of a task that has not run yet, and whose input is `data`."""
-    key = ""
     with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
         store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
         is_replicate = any(not each.seed for each in random_streams.code_streams)
         own = random_streams.identity() if is_replicate else ""
-        key = fingerprint and f"task/{digest_of((fingerprint, own, task.cache_inputs(data, store)))}"
-    return CacheEntry(client, job, task, key, key_inputs(observer.events))
+        keys = []
+        if all(fingerprints):
+            inputs = task.cache_inputs(data, store)
+            keys = [(each, own, inputs) for each in dict.fromkeys(fingerprints)]
+        return CacheEntry(client, job, task, keys, key_inputs(observer.events))
+    return CacheEntry(client, job, task, (), ())
 
 
 def may_be_kept(
@@ -157,15 +176,12 @@ def with_versions(kept: Outcome | None, job: DagJob) -> Outcome | None:
     return None if OTHER_VERSIONS in job.forced else replace(kept, reason=kept.reason + notes)
 
 
-def read_key(client: TaskClient, job: DagJob, key: str) -> Dependency:
-    """The current value of a key of the document, as a dependency."""
-    return dependencies.get_dependency(key, client.ask(GetField(workflow_of(job.attempt.run), "data", key)))
-
-
-def _still_hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency]) -> bool:
-    if any(each.kind is Kind.GET and read_key(client, job, each.name) != each for each in recorded):
-        return False
-    return are_valid_locally(recorded, CodeVersion.active())
+def view_of(client: TaskClient, job: DagJob, read: Callable[[str], Answer] | None = None) -> View:
+    """What the running task finds. `read` gives a key of the document; None: the store is asked each time."""
+    run = workflow_of(job.attempt.run)
+    read = read or (lambda key: client.ask(GetField(run, "data", key)))
+    view = own_view(CodeVersion.active())
+    return view._replace(document=lambda each: dependencies.get_dependency(each.name, read(each.name)).state)
 
 
 def key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
@@ -173,12 +189,11 @@ def key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
     return [each for each in found if each.kind in _KEY_KINDS]
 
 
-def _has_same_inputs(recorded: Iterable[Dependency]) -> bool:
-    if not (inputs := key_inputs(recorded)):
-        return True
-    from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
-
-    return not differences(inputs, Volumes().state_of)
+def _own(task: BaseTask, data: MultiTaskData, kept: bytes | MemoryFile) -> bytes | MemoryFile:
+    """The result for this data. A step passes on what it does not name."""
+    if isinstance(task, Step) and task.has_declared_inputs_only:
+        return dump_data(task.from_cached_result(data, load_data(kept)))
+    return kept
 
 
 def _restore_files(recorded: Iterable[Dependency]) -> bool:
@@ -190,32 +205,27 @@ def _restore_files(recorded: Iterable[Dependency]) -> bool:
     return restore(saved)
 
 
-def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:
-    memory_file = write_memory_file([])
-    return memory_file if perform_steps(client.cache, parts.read(CACHE, head, memory_file.append)) else None
-
-
 def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: MultiTaskData) -> Outcome | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
-    run = job.attempt.run
+    run = workflow_of(job.attempt.run)
     with suppress(Exception):  # A user's __reduce__ may raise anything.
-        key = reuse_key(dag_run_name(run), job.mapped, digest_of(task.row_identity))
-        found = client.ask(GetBlob(workflow_of(run), key))
-        if isinstance(found, bytes):
-            end = wire.decode(TaskEnded, found)
-            recorded = dependencies.decode(end.dependencies).dependencies
-            if not (_still_hold(client, job, recorded) and _has_same_inputs(recorded) and _restore_files(recorded)):
-                return None
-            value = client.ask(GetBlob(workflow_of(run), end.value.blob)) if end.value.blob else end.value.inline
-            if isinstance(value, bytes):
-                if isinstance(task, Step) and task.has_declared_inputs_only:  # The instance may have another number.
-                    task.files(data, DataStoreDocument(client.perform, workflow_of(run)))
-                    own = dump_data(
-                        task.from_cached_result(
-                            data, load_data(write_memory_file([value]) if end.value.blob else value)
-                        )
-                    )
-                    return Outcome(end.state, end.reason, own, end.limit, dependencies=end.dependencies)
-                large = write_memory_file([value]) if end.value.blob else value
-                return Outcome(end.state, end.reason, large, end.limit, dependencies=end.dependencies)
+        key = reuse_key(dag_run_name(job.attempt.run), job.mapped, digest_of(task.row_identity))
+        found = client.ask(GetBlob(run, key))
+        if not isinstance(found, bytes):
+            return None
+        end = wire.decode(TaskEnded, found)
+        recorded, view = dependencies.decode(end.dependencies).dependencies, view_of(client, job)
+        if key_inputs(recorded):
+            from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
+
+            view = view._replace(inputs=Volumes().state_of)
+        if first_change(recorded, view) or not _restore_files(recorded):
+            return None
+        value = client.ask(GetBlob(run, end.value.blob)) if end.value.blob else end.value.inline
+        if not isinstance(value, bytes):
+            return None
+        if isinstance(task, Step) and task.has_declared_inputs_only:  # The instance may have another number.
+            task.files(data, DataStoreDocument(client.perform, run))
+        own = _own(task, data, write_memory_file([value]) if end.value.blob else value)
+        return Outcome(end.state, end.reason, own, end.limit, dependencies=end.dependencies)
     return None

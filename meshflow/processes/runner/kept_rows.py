@@ -9,23 +9,21 @@ Invariants:
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 
-from meshflow.dependencies.check import current_state
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.paths import CodeVersion, encode_record
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.packing.bundles import Bundle
-from meshflow.packing.datasets import dump_data
 from meshflow.pickling import random_streams
-from meshflow.processes.runner.cache_client import CACHED, version_notes
+from meshflow.processes.runner.cache_client import version_notes, view_of
 from meshflow.processes.runner.inputs import input_of
 from meshflow.processes.runner.node_link import TaskClient
+from meshflow.processes.runner.receipt_entry import outcome_of
 from meshflow.protocol.dependencies import get_dependency
 from meshflow.protocol.graph import instance_name
 from meshflow.protocol.jobs import TaskJob
-from meshflow.protocol.records import State, TaskEnded, Value
+from meshflow.protocol.records import TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetField, Request
 from meshflow.protocol.structs import replace
 from meshflow.tasks.step import Step
@@ -85,7 +83,8 @@ class _Finder:
         self._parts, self._folder = bundle.receipt_parts(job.name) or {}, bundle.script_folder
         self._run, self._dag = workflow_of(job.attempt.run), dag_run_name(job.attempt.run)
         self._answer: Callable[[str], Answer] = cache(lambda key: client.ask(GetField(self._run, "data", key)))
-        self._state_of = cache(partial(current_state, code=CodeVersion.active()))
+        view = view_of(client, job, self._answer)
+        self._view = view._replace(files=cache(view.files))
         self._store = DataStoreDocument(self._read, self._run)
 
     def _read(self, request: Request) -> Answer:
@@ -100,13 +99,12 @@ class _Finder:
             step.bind_instance(name, row.inline)
             data = step.bind_inputs(input_of(self._job, name, {}))
             receipt = StepReceipt(step, self._parts, data, self._store, self._folder, Access.STAMPS)
-            verdict = receipt.check(self._state_of, lambda key: get_dependency(key, self._answer(key)))
+            verdict = receipt.check(self._view)
             if verdict.receipt is None or verdict.result is None or not receipt.is_current(verdict):
                 return None
-            value = dump_data(step.result_with(data, verdict.result.values, verdict.result.outputs))
-        if type(value) is not bytes:
+            kept = outcome_of(step, data, receipt, verdict, used)
+        if type(kept.value) is not bytes:
             return None
-        record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *used])])
-        reason = f"{CACHED}: {verdict.receipt.origin}{version_notes(verdict.receipt.versions)}"
-        fields = Value(value, size_bytes=len(value)), verdict.result.limit, reason
-        return TaskEnded(index, 1, State.COMPLETED, *fields, started_at, time.time(), dependencies=record)
+        reason = kept.reason + version_notes(verdict.receipt.versions)
+        fields = kept.state, Value(kept.value, size_bytes=len(kept.value)), kept.limit, reason
+        return TaskEnded(index, 1, *fields, started_at, time.time(), dependencies=kept.dependencies)

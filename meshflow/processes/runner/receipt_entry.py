@@ -5,27 +5,26 @@ If anything fails here, the step runs as if it had no receipt.
 """
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 
-from meshflow.dependencies.check import current_state
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.paths import CodeVersion, encode_record
+from meshflow.dependencies.paths import encode_record
 from meshflow.errors import MeshflowError
-from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import workflow_of
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_data, load_data
-from meshflow.processes.runner.cache_client import CACHED, CacheEntry, Outcome, key_inputs, may_be_kept, read_key
+from meshflow.processes.runner.cache_client import CACHED, CacheEntry, Outcome, key_inputs, may_be_kept, view_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import Kind
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.records import State
 from meshflow.tasks.step import Step
-from meshflow.tasks.step_receipt import Result, StepReceipt
+from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
 
 _log = logging.getLogger(__name__)
 
@@ -38,7 +37,7 @@ class ReceiptEntry:
     ) -> None:
         """The step has not run yet, and `data` is its input. `name` is its name in the bundle."""
         self._client, self._job, self._step = client, job, step
-        self._fingerprint = bundle.fingerprint(name, job.payload)
+        self._fingerprints = bundle.fingerprints(name, job.payload)
         self._receipt: StepReceipt | None = None
         """None: the result is not kept."""
         with suppress(Exception), observer.only_added():  # The step will report the problem.
@@ -49,8 +48,8 @@ class ReceiptEntry:
     @cached_property
     def _in_store(self) -> CacheEntry:
         assert self._receipt is not None
-        key = f"task/{digest_of((self._fingerprint, self._receipt.key))}"
-        return CacheEntry(self._client, self._job, self._step, key, self._inputs)
+        keys = zip(self._fingerprints, self._receipt.keys, strict=True)
+        return CacheEntry(self._client, self._job, self._step, keys, self._inputs)
 
     def find(self, data: MultiTaskData) -> Outcome | None:
         """As `CacheEntry.find`."""
@@ -59,20 +58,13 @@ class ReceiptEntry:
         with suppress(MeshflowError, OSError):
             reads = [each for each in observer.events if each.kind is Kind.GET]
             with observer.paused():
-                verdict = receipt.check(
-                    partial(current_state, code=CodeVersion.active()),
-                    lambda key: read_key(self._client, self._job, key),
-                )
+                verdict = receipt.check(view_of(self._client, self._job))
                 if verdict.receipt is None and receipt.has_named_outputs:
                     return None
                 if verdict.receipt is None or verdict.result is None:  # The volume may be for reading only.
                     return self._in_store.find(data)
-                if not receipt.use(verdict):
-                    return None
-                value = dump_data(self._step.result_with(data, verdict.result.values, verdict.result.outputs))
-            record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *self._inputs, *reads])])
-            reason = f"{CACHED}: {verdict.receipt.origin}"
-            return Outcome(State.COMPLETED, reason, value, verdict.result.limit, dependencies=record)
+                if receipt.use(verdict):
+                    return outcome_of(self._step, data, receipt, verdict, [*self._inputs, *reads])
         return None
 
     def save(self, outcome: Outcome) -> None:
@@ -89,3 +81,15 @@ class ReceiptEntry:
             if self._receipt.has_named_outputs:
                 _log.warning("task %r will run again, because it has no receipt: %s", self._step.name, problem)
         self._in_store.save(outcome)
+
+
+def outcome_of(
+    step: Step, data: MultiTaskData, receipt: StepReceipt, verdict: Verdict, used: Iterable[Dependency]
+) -> Outcome:
+    """That of a step whose receipt holds and has its result. `used` is what was read to find it."""
+    assert verdict.receipt is not None
+    assert verdict.result is not None
+    value = dump_data(step.result_with(data, verdict.result.values, verdict.result.outputs))
+    record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *used])])
+    reason = f"{CACHED}: {verdict.receipt.origin}"
+    return Outcome(State.COMPLETED, reason, value, verdict.result.limit, dependencies=record)

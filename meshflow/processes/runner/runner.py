@@ -512,7 +512,7 @@ def _entry_for(
 ) -> "cache_client.CacheEntry | ReceiptEntry":
     """The place for the result of a task with `cache`. `name` is its name in the bundle."""
     if not isinstance(task, Step) or bundle.receipt_parts(name) is None:
-        return cache_client.entry_for(client, job, task, bundle.fingerprint(name, job.payload), data)
+        return cache_client.entry_for(client, job, task, bundle.fingerprints(name, job.payload), data)
     from meshflow.processes.runner.receipt_entry import ReceiptEntry  # Few tasks need it.
 
     return ReceiptEntry(client, job, task, bundle, name, data)

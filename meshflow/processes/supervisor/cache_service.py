@@ -13,7 +13,7 @@ Invariants:
 import time
 
 from meshflow.core.upkeep.code import FILES
-from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, lookup_requests, save_requests
+from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, lookup_requests, newest, save_requests
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
@@ -41,25 +41,17 @@ class ResultCache:
             )
         elif isinstance(request, PutBlob):
             self._save(request.key, request.data)
-        elif request.key == FILES:
-            self._fetch(attempt, call, request)
+        elif request.key == FILES:  # The tasks of a run cannot start without its code, so this is repeated.
+            self._storage.ask([request], lambda answers: self._supervisor.answer(attempt, call, answers[0]))
         else:
             self._find(attempt, call, request.key)
 
-    def _fetch(self, attempt: Attempt, call: int, request: GetBlob) -> None:
-        """Fetch the code of a run. Its tasks cannot start without it."""
-
-        def reply(answers: list[Answer]) -> None:
-            self._supervisor.answer(attempt, call, answers[0])
-
-        self._storage.ask([request], reply)
-
     def _find(self, attempt: Attempt, call: int, key: str) -> None:
         def reply(answers: list[Answer]) -> None:
-            now, before = (answer if isinstance(answer, bytes) else None for answer in answers)
-            self._supervisor.answer(attempt, call, before if now is None else now)
-            if now is None and before is not None:
-                self._save(key, before)
+            found, is_old = newest(answers)
+            self._supervisor.answer(attempt, call, found)
+            if found is not None and is_old:
+                self._save(key, found)
 
         self._storage.ask(
             lookup_requests(key, time.time()), reply, refuse=lambda _: self._supervisor.answer(attempt, call, None)

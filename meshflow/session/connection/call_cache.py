@@ -11,7 +11,6 @@ Invariants:
 
 import logging
 import math
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -22,13 +21,12 @@ from typing import Any
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.run.notes import VERSIONS
-from meshflow.core.upkeep.result_generations import generation, lookup_requests, parts_name, save_requests
+from meshflow.core.upkeep.result_generations import generation, lookup_requests, newest, save_requests
 from meshflow.dependencies.check import RecordedResult
 from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints import fingerprint
 from meshflow.fingerprints.digest import digest_of
-from meshflow.ids import RunId
 from meshflow.interpreter import process_environment
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
@@ -39,7 +37,8 @@ from meshflow.session.connection.call_results import Outcome
 from meshflow.session.connection.store_requests import StoreRequests
 from meshflow.sources import program
 from meshflow.sources.state import settings
-from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.memory_file import MemoryFile
+from meshflow.values.cached_parts import read_parts, write_parts
 
 MAX_BYTES = 16 * 1024 * 1024
 """Larger results of calls are stored in parts, because they must fit into messages."""
@@ -196,41 +195,42 @@ class CallCache:
             self._backoff_until = now + _BACKOFF_S
             answers = [None] * (2 * len(keys))
         missed: list[Call] = []
-        for call, key, new, old in zip(calls, keys, answers[::2], answers[1::2], strict=True):
-            outcome: Any = call.mark
-            if outcome is None:  # The call has already ended.
+        for index, (call, key) in enumerate(zip(calls, keys, strict=True)):
+            data, is_old = newest(answers[2 * index : 2 * index + 2])
+            if call.mark is None:  # The call has already ended.
                 continue
-            is_old = isinstance(old, bytes) and not isinstance(new, bytes)
-            if head := parts.parse_head(old if is_old else new):
+            if head := parts.parse_head(data):
                 run = lookup_requests(key, time.time())[is_old].run
-                self._perform(_read(run, head), partial(self._on_parts, call, key, code, is_old), None, now)
+                self._perform(read_parts(run, head), partial(self._on_parts, call, key, code, is_old), None, now)
                 continue
-            if is_old and isinstance(old, bytes):
-                self._queue_write(key, old)
-                new = old
-            if isinstance(new, bytes) and self._deliver(call, new, code):
-                call.mark, call.data, call.held, call.code_data = None, b"", None, None  # as after a call was made
-            else:
-                call.mark = _CachingOutcome(self, key, outcome)
+            if data is not None and is_old:
+                self._queue_write(key, data)
+            if not self._deliver(call, key, code, data):
                 missed.append(call)
         if missed:
             self._send(missed, code)
 
-    def _on_parts(self, call: Call, key: str, code: bytes, is_old: bool, found: list[object]) -> None:
-        """A result in parts was read; empty: it could not be read."""
+    def _on_parts(self, call: Call, key: str, code: bytes, is_old: bool, file: MemoryFile | None) -> None:
+        if call.mark is not None and not self._deliver(call, key, code, file, saves_again=is_old):
+            self._send([call], code)
+
+    def _deliver(
+        self, call: Call, key: str, code: bytes, data: bytes | MemoryFile | None, *, saves_again: bool = False
+    ) -> bool:
+        """Pass the stored result to the future of a call. False: there is none that can be read here and still holds,
+        so the result of the call will be stored."""
         outcome: Any = call.mark
-        if outcome is None:
-            return
+        found = [] if data is None else _load(data)
         if not found or not self._is_valid(found[0], call, code):
             call.mark = _CachingOutcome(self, key, outcome)
-            self._send([call], code)
-            return
-        call.mark, call.data, call.held, call.code_data = None, b"", None, None
+            return False
+        call.mark, call.data, call.held, call.code_data = None, b"", None, None  # As after a call was made.
         deliver = partial(_complete, outcome.set_cached, found[0])
-        if is_old:
+        if saves_again:
             self.save(key, found[0], deliver)
         else:
             deliver()
+        return True
 
     def _is_valid(self, result: object, call: Call, code: bytes) -> bool:
         """Warns once of each other version with which a valid result was made."""
@@ -247,29 +247,11 @@ class CallCache:
             return True
         return False
 
-    def _deliver(self, call: Call, data: bytes, code: bytes) -> bool:
-        """Pass the stored result to the future of a call. False: it cannot be read here, or no longer holds."""
-        found = [each for each in _load(data) if self._is_valid(each, call, code)]
-        outcome: Any = call.mark
-        if found:
-            _complete(outcome.set_cached, found[0])
-        return bool(found)
-
 
 def _write(key: str, content: buffers.LazyFile) -> parts.Steps[object]:
     wall_at = time.time()
     yield save_requests(key, b"", wall_at)[:1]
-    head = parts.Head(parts_name(key, os.urandom(8)), len(content))
-    return (yield from parts.write(generation(wall_at), key, head, content.read))
-
-
-def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
-    """The result in these parts, in a list; empty if it cannot be read here."""
-    with suppress(OSError):
-        file = write_memory_file([])
-        if (yield from parts.read(run, head, file.append)):
-            return _load(file)
-    return []
+    return (yield from write_parts(generation(wall_at), key, content))
 
 
 def _load(data: bytes | MemoryFile) -> list[object]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.dependencies import recording
-from meshflow.dependencies.check import are_valid_locally
+from meshflow.dependencies.check import first_change, own_view
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.protocol.dependencies import Kind, decode
 from meshflow.tasks.pipes import guard_pipes
@@ -46,7 +46,7 @@ def test_command_depends_on_files_it_names(single: SupervisorBench, tmp_path: Pa
         (tmp_path / name).write_text(name)
     found = recorded(single, lambda: subprocess.run(command, shell=True, cwd=tmp_path, check=True))
     assert files(found, tmp_path) == expected
-    assert are_valid_locally(found, CodeVersion())
+    assert not first_change(found, own_view(CodeVersion()))
 
 
 @pytest.mark.parametrize(("command", "written"), [("cat raw/1", "raw/1"), ("ls raw", "raw/2"), ("cat raw/*", "raw/2")])
@@ -60,7 +60,7 @@ def test_result_is_invalid_if_its_input_was_modified_during_task(
         subprocess.run(command, shell=True, cwd=tmp_path, check=True)
         subprocess.run("sh", input=f"echo second >> {tmp_path / written}", text=True, check=True)
 
-    assert not are_valid_locally(recorded(single, work), CodeVersion())
+    assert first_change(recorded(single, work), own_view(CodeVersion()))
 
 
 def test_dependency_recording_leaves_errors_and_tracebacks_unchanged(single: SupervisorBench) -> None:
