@@ -119,10 +119,8 @@ class ModuleTracker:
                 self._retained_states[name] = name, RetainedState(module, self.is_own)
         for name, function in reducers.long_lived_functions().items():
             if id(function) not in self._retained_states:
-                self._retained_states[id(function)] = (
-                    cached_function_event(name).name,
-                    RetainedState(function, self.is_own),
-                )
+                state = RetainedState(function, self.is_own)
+                self._retained_states[id(function)] = cached_function_event(name).name, state
 
     def record_retained(self, stacks: Stacks) -> None:
         """A task has ended. Modules that may have kept something from it get its dependencies."""

@@ -169,7 +169,8 @@ class Describer:
                 classes = [part for key in numbers if isinstance(part := self._descriptions[key][0], type)]
                 subclasses: Iterator[type] = chain.from_iterable(map(type.__subclasses__, classes))
                 new: list[object] = [one for one in subclasses if id(one) not in numbers]
-                worklist += [new] if new else []
+                if new:
+                    worklist.append(new)
         for part, read in ((_TEXTS, byte_code.documentation_of), (_NAMES, _name)):
             if part.key in numbers:
                 known = (self._descriptions[key][0] for key in numbers)

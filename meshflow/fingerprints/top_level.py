@@ -57,7 +57,7 @@ def _lines_with_effect(source: bytes) -> list[bytes]:
         return lines
     found: list[bytes] = []
     end = 0  # Statements may share a line.
-    for span, is_for_effect in parsed.top_level:
+    for span, is_for_effect in parsed.summary.top_level:
         if is_for_effect and not lines[span.start].startswith(_NOT_AT_IMPORT):
             found += lines[max(span.start, end) : span.stop]
             end = span.stop

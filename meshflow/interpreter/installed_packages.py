@@ -12,7 +12,8 @@ from functools import lru_cache
 from hashlib import blake2b
 from importlib.machinery import PathFinder
 
-from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import INSTALLED, is_installed
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.protocol.software import PYTHON_PACKAGE, Fit, Package, Role, Software, compare
 from meshflow.protocol.structs import Struct
@@ -102,7 +103,7 @@ def software_for(needed: Iterable[str], possible: Iterable[str]) -> Software:
     roles = {name.partition(".")[0]: Role.POSSIBLE for name in possible}
     roles |= {name.partition(".")[0]: Role.NEEDED for name in needed}
     for module, role in sorted(roles.items(), key=lambda each: each[::-1]):
-        is_shadowed = (file := file_of(sys.modules.get(module))) and not is_installed(file)
+        is_shadowed = user_code.is_own(sys.modules.get(module))
         if module in here.modules and not is_shadowed and module not in _OWN and module not in sys.stdlib_module_names:
             for name in _distributions_of(module, here) or [module]:
                 packages.setdefault(name, Package(name, here.versions.get(name, ""), role, module))

@@ -6,6 +6,7 @@ variables that the object itself contains are read.
 """
 
 import os
+import sys
 from collections.abc import Iterable
 from functools import lru_cache
 from importlib.machinery import ModuleSpec
@@ -67,6 +68,12 @@ INSTALLED = ("site-packages", "dist-packages")
 _STANDARD = os.path.join(os.path.dirname(os.__file__), "")
 
 _MESHFLOW = os.path.join(Path(__file__).parents[1], "")
+
+
+def insert_before_installed(folders: Iterable[str]) -> None:
+    """Put folders on `sys.path`, after the standard library and before installed packages."""
+    index = next((index for index, entry in enumerate(sys.path) if entry.endswith(INSTALLED)), len(sys.path))
+    sys.path[index:index] = folders
 
 
 @lru_cache(maxsize=10_000)

@@ -71,9 +71,13 @@ class SetVariable(NamedTuple):
     """Its value, if this is a constant that is set at the top level."""
 
 
-class Definitions(NamedTuple):
-    """The names that a source binds."""
+class Summary(NamedTuple):
+    """What the statements of a source do. These facts are found together, so that a module is parsed once."""
 
+    top_level: list[tuple[range, bool]]
+    """The indexes of the lines of each statement at the top level, and whether it is there for its effect."""
+    effects: list[Effect]
+    """Those outside functions, except `main`."""
     constants: dict[tuple[bool, str], list[object]]
     """What is assigned to each name, by whether this is within a block. `...`: it is no constant of one line."""
     functions: set[str]
@@ -161,7 +165,7 @@ class Outline:
         harmless = ("importlib.metadata.", "importlib.resources.")
         return any(name.partition(".")[0] in _RUNNERS and not name.startswith(harmless) for name in called)
 
-    # --- expressions ---
+    # --- other facts ---
 
     @cached_property
     def names(self) -> set[str]:
@@ -230,13 +234,13 @@ class Outline:
                     found.update(_target(target).names[-1:])
         return found
 
-    # --- statements ---
-
     @cached_property
-    def definitions(self) -> Definitions:
-        """Those at any depth."""
-        found = Definitions({}, set(), set())
-        for node in statements(self.body()):
+    def summary(self) -> Summary:
+        """What its statements do."""
+        body = self.body()
+        top_level = [(range(each.lineno - 1, each.end_lineno or 0), _is_for_effect(each)) for each in body]
+        found = Summary(top_level, [*_effects(body, is_top=True)], {}, set(), set())
+        for node in statements(body):
             match node:
                 case (
                     ast.Assign(targets=[ast.Name(id=name), *_], value=value)
@@ -249,16 +253,6 @@ class Outline:
                 case ast.Global():
                     found.declared_global.update(node.names)
         return found
-
-    @cached_property
-    def effects(self) -> list[Effect]:
-        """Those outside its functions, except `main`."""
-        return [*_effects(self.body(), is_top=True)]
-
-    @cached_property
-    def top_level(self) -> list[tuple[range, bool]]:
-        """The indexes of the lines of each statement at the top level, and whether it is there for its effect."""
-        return [(range(each.lineno - 1, each.end_lineno or 0), _is_for_effect(each)) for each in self.body()]
 
 
 _UNREADABLE = Outline(None)
@@ -315,9 +309,9 @@ def statements(body: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """These statements and all within them, in the order of the text."""
     for node in body:
         yield node
-        for block in _BLOCKS:
-            if hasattr(node, block):
-                yield from statements(getattr(node, block))
+        for field in node._fields:
+            if field in _BLOCKS:
+                yield from statements(getattr(node, field))
 
 
 @lru_cache(maxsize=4096)

@@ -33,9 +33,10 @@ _original_get, _original_iterate = _ENVIRON_CLASS.__getitem__, _ENVIRON_CLASS.__
 def _get(environ: Any, name: Any) -> Any:
     if environ is os.environ and isinstance(name, str):
         frame = _caller()
-        for thread, reads in [*_readers.values()] if (frame.f_code, frame.f_lineno) not in _iterating_sites else ():
-            if thread == threading.get_ident():
-                reads.setdefault((frame.f_code.co_filename, name), os.environb.get(os.fsencode(name)))
+        if (frame.f_code, frame.f_lineno) not in _iterating_sites:
+            for thread, reads in [*_readers.values()]:
+                if thread == threading.get_ident():
+                    reads.setdefault((frame.f_code.co_filename, name), os.environb.get(os.fsencode(name)))
     return _original_get(environ, name)
 
 

@@ -67,7 +67,7 @@ def version_of(package: str, folders: Sequence[str]) -> str:
         if noted := version_in(folder, package):
             return noted
         for end in ("/__init__.py", ".py"):
-            constants = outline.of_file(f"{folder}/{package}{end}").definitions.constants
+            constants = outline.of_file(f"{folder}/{package}{end}").summary.constants
             for version in constants.get((False, "__version__"), ()):
                 if isinstance(version, str):
                     return version

@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import run_import_hooks
-from meshflow.interpreter.loaded_modules import INSTALLED, module_paths, spec_of
+from meshflow.interpreter.loaded_modules import insert_before_installed, module_paths, spec_of
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
@@ -91,7 +91,7 @@ class ActiveSnapshot:
         self.folder = str(folder)
         self.code: Sequence[object] = ()
         """Functions and classes of the running task."""
-        self._roots = [f"{folder}/{number}" for number in range(len(origin.roots))]
+        self.roots = [f"{folder}/{number}" for number in range(len(origin.roots))]
         self._finder = _Finder(self)
         self._before = sys.modules.get(origin.script)
         self._script = ScriptModule(self) if origin.script else None
@@ -103,7 +103,7 @@ class ActiveSnapshot:
         self.own_names = {name for name, path in standard if path != script}
         """Names of the standard library that the program used for modules of its own."""
         # The fork server may have imported packages with the names of the user's modules.
-        self._shadowed = pop_shadowed_modules(f"{folder}/{origin.file}", self._roots, self.own_names, dict(tops))
+        self._shadowed = pop_shadowed_modules(f"{folder}/{origin.file}", self.roots, self.own_names, dict(tops))
         if self._script is not None:
             sys.modules[origin.script] = self._script
             if origin.script != _MAIN:  # Objects that `python script.py` has pickled belong to this module.
@@ -113,7 +113,7 @@ class ActiveSnapshot:
         user_modules.modules.update({name: self.original_path(path) for name, path in tops})
         # PYTHONPATH has priority over the standard library, so a script `queue.py` would do harm.
         harmful = [path.rpartition("/")[0] for _, path in standard if path == script]
-        path = [*(root for root in self._roots if root not in harmful), os.environ.get("PYTHONPATH", "")]
+        path = [*(root for root in self.roots if root not in harmful), os.environ.get("PYTHONPATH", "")]
         self.python_path = os.pathsep.join(filter(None, path))
         """The PYTHONPATH of the programs that tasks start."""
         self.update_module_path()
@@ -123,16 +123,14 @@ class ActiveSnapshot:
         removed them."""
         # Not by `os.environ`, which is compared for each task, nor by `os.putenv`, which is watched.
         posix.putenv("PYTHONPATH", self.python_path)
-        if self._roots and self._roots[0] not in sys.path:
-            installed = (index for index, entry in enumerate(sys.path) if entry.endswith(INSTALLED))
-            index = next(installed, len(sys.path))
-            sys.path[index:index] = self._roots
+        if self.roots and self.roots[0] not in sys.path:
+            insert_before_installed(self.roots)
 
     def deactivate(self) -> None:
         """Remove everything that was imported from the snapshot."""
         vars(sys.modules[_MAIN]).pop("__getattr__", None)
         sys.meta_path.remove(self._finder)
-        sys.path[:] = [entry for entry in sys.path if entry not in self._roots]
+        sys.path[:] = [entry for entry in sys.path if entry not in self.roots]
         user_modules.modules.clear()
         module_values.clear()
         for name, module in list(sys.modules.items()):
@@ -145,7 +143,7 @@ class ActiveSnapshot:
 
     def _top_level_modules(self) -> list[tuple[str, str]]:
         found = []
-        for root in self._roots:
+        for root in self.roots:
             with suppress(OSError):
                 found += [(entry.partition(".")[0], f"{root}/{entry}") for entry in os.listdir(root)]
         return found
@@ -167,10 +165,6 @@ class ActiveSnapshot:
             # Without a time, it is not compared with the current file.
             linecache.cache[original] = len(text), None, text.splitlines(True), original
         return original
-
-    def changed_values(self, module: str) -> Mapping[str, object]:
-        """The values that the script had set in a module."""
-        return changed_values_in(self.origin.changes, module)
 
 
 def changed_values_in(changes: bytes, module: str) -> Mapping[str, object]:
@@ -312,7 +306,6 @@ class _Finder(MetaPathFinder):
 
     def __init__(self, snapshot: ActiveSnapshot) -> None:
         self._snapshot = snapshot
-        self._roots = [f"{snapshot.folder}/{number}" for number in range(len(snapshot.origin.roots))]
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -322,7 +315,7 @@ class _Finder(MetaPathFinder):
         # Other finders may watch these, as `processes/runner/shared_memory.py` does.
         if top == "meshflow" or (top in sys.stdlib_module_names and top not in self._snapshot.own_names):
             return None
-        spec = PathFinder.find_spec(fullname, self._roots if path is None else path, target)
+        spec = PathFinder.find_spec(fullname, self._snapshot.roots if path is None else path, target)
         if spec is None or spec.loader is None:  # A folder without `__init__.py` counts only if there is nothing else.
             return None
         if not str(spec.origin).startswith(self._snapshot.folder):  # It is in an installed package.

@@ -120,14 +120,8 @@ def _changes_modules(code: CodeType) -> bool:
     )
 
 
-def _operand_names(code: CodeType, operation: int) -> Iterator[str]:
+def _operand_names(code: CodeType, operation: int) -> list[str]:
     """The names that the code uses with this operation."""
-    operations, argument = code.co_code, 0
-    if operation not in operations[::2]:
-        return
-    for index in range(0, len(operations), 2):
-        argument = argument << 8 | operations[index + 1]
-        if operations[index] == operation:
-            yield code.co_names[argument]
-        if operations[index] != dis.EXTENDED_ARG:
-            argument = 0
+    if operation not in code.co_code[::2]:
+        return []
+    return [each.argval for each in dis.get_instructions(code) if each.opcode == operation]

@@ -73,13 +73,8 @@ def snapshot(functions: Iterable[object], modules: Iterable[str] = ()) -> tuple[
     if found is not None:
         _pinned_modules.pin(found, is_used=True)
         _snapshot_cache.clear()
-        _snapshot_cache[key] = (
-            _SnapshotStamp(found, started_at),
-            found,
-            origin,
-            (values := _module_values(found)),
-            _specs(),
-        )
+        stamp, values = _SnapshotStamp(found, started_at), _module_values(found)
+        _snapshot_cache[key] = stamp, found, origin, values, _specs()
         origin = origin._replace(changes=values.changes())
     return found, origin
 
@@ -107,7 +102,11 @@ def _snapshot(
         with suppress(FileNotFoundError):  # It has been removed.
             cwd = os.getcwd()
         folders = [cwd] if cwd and not {"", cwd}.isdisjoint(sys.path) else []
-        modules = [module for name, module in list(sys.modules.items()) if _is_own(name, module)]
+        modules = [
+            module
+            for name, module in [*sys.modules.items()]
+            if "." not in name and name != MAIN and user_code.is_own(module)
+        ]
         modules += [
             ModuleType(name) for name in pickler.referenced_names.copy() if folders and _is_in_folder(cwd, name)
         ]
@@ -156,11 +155,6 @@ def _may_spawn(script: str) -> bool:
     return any("multiprocessing" in name or "ProcessPool" in name for name in imports_of(script))
 
 
-def _is_own(name: str, module: ModuleType) -> bool:
-    file = file_of(module)
-    return "." not in name and name not in (MAIN, "meshflow") and bool(file) and not is_installed(file)
-
-
 def _script() -> str | None:
     """The file of the program; None: it is a notebook or a prompt, or Python reads it from stdin."""
     file = getattr(sys.modules[MAIN], "__file__", None)
@@ -204,7 +198,8 @@ class _PinnedModules:
     def pin(self, found: Snapshot, *, is_used: bool = False) -> None:
         """Remember the files in a snapshot; `is_used` as in `as_loaded`."""
         specs = _specs()
-        for inside, path in found.paths.items() if _script() else ():
+        paths = found.paths if _script() else {}
+        for inside, path in paths.items():
             if is_used and _real(path) not in specs and not _is_script(path):
                 continue
             if path not in self._pinned and (pinned := pin_file(path, found.digests[inside])):
@@ -365,8 +360,7 @@ class ProgramCode:
         return len(self._modules) > (MAIN in self._modules)
 
     def _is_own(self, name: str) -> bool:
-        file = file_of(sys.modules.get(name))
-        if name != MAIN and (not file or is_installed(file)):
+        if name != MAIN and not user_code.is_own(sys.modules.get(name)):
             self._installed.add(name)
         return name not in self._installed
 

@@ -28,7 +28,7 @@ from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
 from meshflow.interpreter import outline, process_environment, user_code
-from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, module_paths
+from meshflow.interpreter.loaded_modules import INSTALLED, insert_before_installed, is_installed, module_paths
 from meshflow.moved import former_names
 from meshflow.sources.import_guard import importing_script, redirect_output
 from meshflow.sources.importer import Origin
@@ -194,8 +194,7 @@ class Script:
             others = sys.modules.copy()
             sys.modules.update(self.finder.modules)
             sys.meta_path.insert(0, self.finder)
-            installed = (index for index, entry in enumerate(path) if entry.endswith(INSTALLED))
-            sys.path.insert(next(installed, len(path)), str(self.root))
+            insert_before_installed([str(self.root)])
             sys.path[:0] = self.finder.added
             cwd = current_folder()
             if self.working_folder:

@@ -26,7 +26,8 @@ from pathlib import Path
 from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
-from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed, spec_of, variable
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, spec_of, variable
 from meshflow.interpreter.outline import Outline
 from meshflow.sources import distributions, shared_libraries
 from meshflow.sources.shadowing import shadowing_warning
@@ -93,9 +94,8 @@ def take_snapshot(
     one of them. `loaded` are modules that are needed in any case. `include_all`: include files that no code mentions,
     if they are small. `only_imported`: of a large package, include only the imported modules. The files in `pinned` are
     included in their former state."""
-    return _SnapshotBuilder(folders, _FEW_FILES if only_imported else MAX_FILES, pinned).build(
-        script, loaded, include_all
-    )
+    builder = _SnapshotBuilder(folders, _FEW_FILES if only_imported else MAX_FILES, pinned)
+    return builder.build(script, loaded, include_all)
 
 
 _log = logging.getLogger(__name__)
@@ -142,12 +142,7 @@ class _Package(NamedTuple):
 class _SnapshotBuilder:
     """Collects the files of one snapshot."""
 
-    def __init__(
-        self,
-        folders: Sequence[str],
-        max_files: int = MAX_FILES,
-        pinned: Mapping[str, PinnedFile] = MappingProxyType({}),
-    ) -> None:
+    def __init__(self, folders: Sequence[str], max_files: int, pinned: Mapping[str, PinnedFile]) -> None:
         """A package with more than `max_files` files is not included as a whole."""
         self._pinned = pinned
         self._roots = list(dict.fromkeys(folders))
@@ -338,8 +333,10 @@ class _SnapshotBuilder:
     def _mapped_packages(self, name: str) -> list[_Package]:
         """The modules and packages that lead to this name, and are not in the folder of the package around them."""
         package, *inner = name.split(".")
+        if package not in self._outside:
+            return []
         found: list[_Package] = []
-        for each in accumulate(inner, "{}.{}".format, initial=package) if package in self._outside else ():
+        for each in accumulate(inner, "{}.{}".format, initial=package):
             if each not in self._outside:
                 self._outside[each] = None
                 spec = spec_of(sys.modules.get(each)) or distributions.find_editable(each)
@@ -453,7 +450,8 @@ class _SnapshotBuilder:
                 if entry.name.endswith(SUFFIXES):
                     yield from stat_file(entry.path)
                 elif not entry.is_dir():
-                    data += [entry.path] if has_data else []
+                    if has_data:
+                        data.append(entry.path)
                 elif _is_visible(entry.name) and not _is_loop(entry):
                     if seen_count <= _MAX_SCANNED and (has_data or not _is_data(entry.path)):
                         worklist.append((entry.path, has_data))
@@ -470,8 +468,7 @@ class _SnapshotBuilder:
 def _is_own(name: str) -> bool:
     """Whether this program has loaded its own module under a name of the standard library. This happens if the program
     was started in the folder of the module."""
-    file = file_of(sys.modules.get(name))
-    return bool(file) and not is_installed(file)
+    return user_code.is_own(sys.modules.get(name))
 
 
 def _is_loop(entry: os.DirEntry[str]) -> bool:

@@ -113,16 +113,15 @@ def possible_imports(source: Outline) -> Sequence[str]:
     names = source.imported()
     if source.mentions(*_FINDERS):
         names += [top_of(text.partition(":")[0]) for text in source.texts]
-    starts = [line for line in source.text.splitlines() if line.lstrip().startswith(("import ", "from "))]
-    if len(starts) > len(source.imports):  # A text may be a script for another Python.
-        lines = [line.strip() for text in source.texts for line in text.splitlines() if "import " in line]
-        names += [name for line in lines for name in Outline(line).imported()]
+    for line in map(str.strip, source.text.splitlines()):  # A text in it may be a script for another Python.
+        if line.startswith(("import ", "from ")):
+            names += Outline(line).imported()
     if any(end in source.text for end in ('.so"', ".so'", ".so.")):
         files = [os.path.basename(text).split(".") for text in source.texts]
         names += [parts[0] for parts in files if parts[1:2] == ["so"]]
     if source.mentions("entry_points"):
         names.append(PLUGINS)
-    return [name for name in names if name.startswith(".") or top_of(name).isidentifier()]
+    return [name for name in dict.fromkeys(names) if name.startswith(".") or top_of(name).isidentifier()]
 
 
 def top_of(name: str) -> str:

@@ -13,7 +13,7 @@ from types import ModuleType
 
 from meshflow.config.texts import to_source
 from meshflow.interpreter import user_code
-from meshflow.interpreter.loaded_modules import INSTALLED
+from meshflow.interpreter.loaded_modules import insert_before_installed
 from meshflow.sources import local_modules
 from meshflow.sources.script import Script
 from meshflow.sources.snapshot import Snapshot
@@ -44,8 +44,7 @@ class StoredScript(Script):
 class _StoredModuleFinder(local_modules.LocalModuleFinder):
     def __init__(self, folders: list[str], snapshot: Snapshot, folder: str) -> None:
         self._roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
-        index = next((index for index, entry in enumerate(sys.path) if entry.endswith(INSTALLED)), len(sys.path))
-        sys.path[index:index] = self._roots
+        insert_before_installed(self._roots)
         super().__init__(folders)
         self._originals = {f"{folder}/{inside}": path for inside, path in snapshot.paths.items()}
         user_code.stored_copies = {original: copy for copy, original in self._originals.items()}

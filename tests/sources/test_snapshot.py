@@ -172,7 +172,7 @@ def test_modules_in_pip_target_folder_count_as_installed(tmp_path: Path, monkeyp
         b"import os; import calib",
         b"import os, \\\n    calib",
         b"# \xc5ngstr\xf6m\nimport calib",
-        b"run(f'''\nimport calib\nprint({x})''')",
+        b"import os, sys\nrun(f'''\nimport calib\nprint({x})''')",
         b"from importlib import import_module as load\nload('calib.gain')",
         "import calib".encode("utf-16"),
     ],

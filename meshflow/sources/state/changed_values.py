@@ -22,7 +22,7 @@ from uuid import UUID
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.interpreter.outline import Effect, Outline
+from meshflow.interpreter.outline import Effect, Outline, Summary
 from meshflow.interpreter.process_environment import OF_HOST
 from meshflow.pickling import pickler, random_streams, reducers
 from meshflow.sources.state import statements, unsent
@@ -157,7 +157,7 @@ def _is_data(value: object) -> bool:
 
 def _warn_unpicklable(module: ModuleType, name: str, value: object) -> None:
     """Warn, unless the module makes the value itself when it needs it."""
-    if name not in _source(module).definitions.declared_global:
+    if name not in _summary(module).declared_global:
         unsent.warn(
             f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({pickler.explain_unpicklable(value)})"
         )
@@ -197,7 +197,7 @@ def _is_for_effects(module: ModuleType) -> bool:
         return True
     if module.__name__.rpartition(".")[2] not in _unused_imports(user_code.outline_of(user_code.main_file())):
         return False
-    return any(map(_changes_other_module, _source(module).effects))
+    return any(map(_changes_other_module, _summary(module).effects))
 
 
 @lru_cache(maxsize=8)
@@ -217,8 +217,8 @@ def _changes_other_module(effect: Effect) -> bool:
     return names == ("setattr",) or (len(names) > 1 and names[0] not in ("os", "sys"))
 
 
-def _source(module: ModuleType) -> Outline:
-    return user_code.outline_of(file_of(module))
+def _summary(module: ModuleType) -> Summary:
+    return user_code.outline_of(file_of(module)).summary
 
 
 # --- programs ---
@@ -285,7 +285,7 @@ def _is_large(value: Any) -> bool:
 
 def unwatched_changes(module: ModuleType, assigned: Collection[int]) -> bytes:
     """The same as `WatchedModule.changes`, for a module whose state after its import is unknown."""
-    defined, written = _source(module).definitions, _written_arrays(module, assigned)
+    defined, written = _summary(module), _written_arrays(module, assigned)
     found: dict[str, Value | None] = {}
     for name, value in _variables(module).items():
         owner, _, last = name.rpartition(".")
@@ -336,7 +336,8 @@ def _may_differ(name: str, value: object) -> bool:
 def _is_record(value: object) -> bool:
     """Whether it is an instance that only holds simple values."""
     is_known = _is_data(value) or type(value).__name__ in ("Namespace", "SimpleNamespace")
-    return is_known and bool(own := attributes(value)) and _is_simple(own)
+    own = attributes(value)
+    return is_known and bool(own) and _is_simple(own)
 
 
 class ProgramValues:

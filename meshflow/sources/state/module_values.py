@@ -170,7 +170,9 @@ def apply_pending() -> None:
 def _share_units(module: ModuleType) -> None:
     """pint gives unpickled quantities its application registry, and refuses to mix them with those of another."""
     pint: Any = sys.modules.get("pint")
-    for value in [*vars(module).values()] if hasattr(pint, "UnitRegistry") else ():
+    if not hasattr(pint, "UnitRegistry"):
+        return
+    for value in [*vars(module).values()]:
         if type(value) is pint.UnitRegistry and pint.application_registry.get() is pint._DEFAULT_REGISTRY:
             pint.set_application_registry(value)
 

@@ -51,9 +51,11 @@ class MutationDetector:
     def _track(self, value: Any) -> Iterable[object]:
         kind = type(value)
         if random_streams.is_generator(value):
-            self._summarized += [] if random_streams.global_name(value) else [value]
+            if not random_streams.global_name(value):
+                self._summarized.append(value)
         elif is_array(value):
-            self._summarized += [value] if value.nbytes <= self._max_array_bytes else []
+            if value.nbytes <= self._max_array_bytes:
+                self._summarized.append(value)
         elif issubclass(kind, tuple):
             return [*value[:_MAX_COUNT]]
         elif kind in (list, set, deque) or issubclass(kind, dict):

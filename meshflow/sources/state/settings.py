@@ -231,13 +231,12 @@ def install_task_hooks(is_task_running: Callable[[], bool]) -> None:
             undo[key] = saved()
 
     def on_import(group: SettingGroup, module: Any) -> None:
+        def saved() -> Callable[[], None]:
+            return partial(_restore, group.name, _read(group.name))
+
         if group.name in _loaded:
             for path in group.setters:
-                wrap(
-                    module,
-                    path,
-                    before=partial(record_undo, group.name, lambda: partial(_restore, group.name, _read(group.name))),
-                )
+                wrap(module, path, before=partial(record_undo, group.name, saved))
             _apply_group(group.name)
 
     def on_generator_import(name: str, module: Any) -> None:
@@ -285,8 +284,9 @@ def applied_seeds() -> list[bytes]:
 
 def reapply() -> None:
     """Make the settings again, after the import of a module that the script had imported before it made them."""
-    for name in [*_loaded] if _applied else ():
-        _apply_group(name)
+    if _applied:
+        for name in [*_loaded]:
+            _apply_group(name)
 
 
 def _apply_group(name: str) -> None:

@@ -20,7 +20,7 @@ class Statement(NamedTuple):
 
 def of_script(names: Mapping[str, object]) -> Iterator[Statement]:
     """Those outside the functions of the script, except `main`. `names` are its globals."""
-    for kind, (path, then), line, _ in user_code.outline_of(user_code.main_file()).effects:
+    for kind, (path, then), line, _ in user_code.outline_of(user_code.main_file()).summary.effects:
         if not path or path[0] not in names or then == "(":
             continue
         owners = path[:-1] if kind == "assignment" and not then else path
