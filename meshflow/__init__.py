@@ -20,13 +20,16 @@ if TYPE_CHECKING:
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
     from meshflow.config.default_settings import DEFAULT_TEXT as default_config
+    from meshflow.containers.container_task import ContainerTask
     from meshflow.core.notices import Notice
     from meshflow.core.reasons import Reason
     from meshflow.errors import MeshflowError
     from meshflow.executor import Executor
+    from meshflow.models.action import Action
     from meshflow.models.wiring import Handle
     from meshflow.models.workflow_function import WorkflowFunction, workflow
     from meshflow.network.problems import WrongKey
+    from meshflow.notebooks.notebook_task import NotebookTask
     from meshflow.packing.calls import RemoteError
     from meshflow.pickling.kept_value import KeptValue
     from meshflow.pickling.pickler import ValueRefused
@@ -39,12 +42,18 @@ if TYPE_CHECKING:
     from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.handle import RunHandle
     from meshflow.session.runs.results import RunFailed
+    from meshflow.tasks.code_task import FunctionTask
+    from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
+    from meshflow.tasks.shell_task import ShellTask
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
     from meshflow.views.references import Ambiguous, NotFound, WaitTimeout
+    from meshflow.volumes.file_ref import FileRef
+    from meshflow.volumes.volume import Volume
 
 __all__ = [
+    "Action",
     "Alert",
     "Ambiguous",
     "AsyncCallScope",
@@ -56,13 +65,17 @@ __all__ = [
     "CallScope",
     "Client",
     "Config",
+    "ContainerTask",
     "Executor",
+    "FileRef",
+    "FunctionTask",
     "Handle",
     "KeptValue",
     "Line",
     "MeshflowError",
     "NoMesh",
     "NotFound",
+    "NotebookTask",
     "Notice",
     "PlannedRetry",
     "Reason",
@@ -72,9 +85,11 @@ __all__ = [
     "RunPlan",
     "RunRecord",
     "Schedules",
+    "ShellTask",
     "State",
     "TaskFunction",
     "ValueRefused",
+    "Volume",
     "WaitTimeout",
     "WorkflowFunction",
     "WrongKey",
@@ -82,6 +97,7 @@ __all__ = [
     "adopt",
     "default_config",
     "dry_run",
+    "find_files",
     "local",
     "progress",
     "shared_client",
@@ -89,50 +105,52 @@ __all__ = [
     "workflow",
 ]
 
-_HOMES = {
-    "Client": ("meshflow.client.client", "Client"),
-    "AsyncClient": ("meshflow.client.async_client", "AsyncClient"),
-    "Executor": ("meshflow.executor", "Executor"),
-    "local": ("meshflow.client.local_mesh", "local"),
-    "shared_client": ("meshflow.client.local_mesh", "shared_client"),
-    "task": ("meshflow.tasks.function_task", "task"),
-    "workflow": ("meshflow.models.workflow_function", "workflow"),
-    "RunHandle": ("meshflow.session.runs.handle", "RunHandle"),
-    "Config": ("meshflow.config.config", "Config"),
-    "progress": ("meshflow.session.calls.progress", "progress"),
-    "default_config": ("meshflow.config.default_settings", "DEFAULT_TEXT"),
-    "MeshflowError": ("meshflow.errors", "MeshflowError"),
-    "Alert": ("meshflow.client.alerts", "Alert"),
-    "AsyncRunHandle": ("meshflow.client.async_run_handle", "AsyncRunHandle"),
-    "CallFailed": ("meshflow.session.connection.call_results", "CallFailed"),
-    "CallFuture": ("meshflow.session.calls.future", "CallFuture"),
-    "Handle": ("meshflow.models.wiring", "Handle"),
-    "KeptValue": ("meshflow.pickling.kept_value", "KeptValue"),
-    "NoMesh": ("meshflow.session.connection.mesh", "NoMesh"),
-    "NotFound": ("meshflow.views.references", "NotFound"),
-    "Notice": ("meshflow.core.notices", "Notice"),
-    "PlannedRetry": ("meshflow.client.retry", "PlannedRetry"),
-    "Reason": ("meshflow.core.reasons", "Reason"),
-    "RemoteError": ("meshflow.packing.calls", "RemoteError"),
-    "RunFailed": ("meshflow.session.runs.results", "RunFailed"),
-    "Schedules": ("meshflow.client.schedules", "Schedules"),
-    "State": ("meshflow.protocol.records", "State"),
-    "TaskFunction": ("meshflow.tasks.function_task", "TaskFunction"),
-    "WaitTimeout": ("meshflow.views.references", "WaitTimeout"),
-    "WorkflowFunction": ("meshflow.models.workflow_function", "WorkflowFunction"),
-    "Ambiguous": ("meshflow.views.references", "Ambiguous"),
-    "AsyncCallScope": ("meshflow.session.calls.async_calls", "AsyncCallScope"),
-    "AsyncFuture": ("meshflow.session.calls.async_calls", "AsyncFuture"),
-    "CallScope": ("meshflow.session.calls.calls", "CallScope"),
-    "Line": ("meshflow.views.output", "Line"),
-    "RunPlan": ("meshflow.views.plan", "RunPlan"),
-    "adopt": ("meshflow.client.planner", "adopt"),
-    "dry_run": ("meshflow.client.planner", "dry_run"),
-    "RunRecord": ("meshflow.protocol.records", "RunRecord"),
-    "ValueRefused": ("meshflow.pickling.pickler", "ValueRefused"),
-    "WrongKey": ("meshflow.network.problems", "WrongKey"),
+_NAMES = {
+    "client.alerts": "Alert",
+    "client.async_client": "AsyncClient",
+    "client.async_run_handle": "AsyncRunHandle",
+    "client.client": "Client",
+    "client.local_mesh": "local shared_client",
+    "client.planner": "adopt dry_run",
+    "client.retry": "PlannedRetry",
+    "client.schedules": "Schedules",
+    "config.config": "Config",
+    "config.default_settings": "default_config",
+    "containers.container_task": "ContainerTask",
+    "core.notices": "Notice",
+    "core.reasons": "Reason",
+    "errors": "MeshflowError",
+    "executor": "Executor",
+    "models.action": "Action",
+    "models.wiring": "Handle",
+    "models.workflow_function": "WorkflowFunction workflow",
+    "network.problems": "WrongKey",
+    "notebooks.notebook_task": "NotebookTask",
+    "packing.calls": "RemoteError",
+    "pickling.kept_value": "KeptValue",
+    "pickling.pickler": "ValueRefused",
+    "protocol.records": "RunRecord State",
+    "session.calls.async_calls": "AsyncCallScope AsyncFuture",
+    "session.calls.calls": "CallScope",
+    "session.calls.future": "CallFuture",
+    "session.calls.progress": "progress",
+    "session.connection.call_results": "CallFailed",
+    "session.connection.mesh": "NoMesh",
+    "session.runs.handle": "RunHandle",
+    "session.runs.results": "RunFailed",
+    "tasks.code_task": "FunctionTask",
+    "tasks.function_task": "TaskFunction task",
+    "tasks.shell_task": "ShellTask",
+    "views.output": "Line",
+    "views.plan": "RunPlan",
+    "views.references": "Ambiguous NotFound WaitTimeout",
+    "tasks.file_finder": "find_files",
+    "volumes.file_ref": "FileRef",
+    "volumes.volume": "Volume",
 }
-"""The module of each public name. `default_config` is Lightflow's name for the default YAML text."""
+"""The public names in each module."""
+
+_HOMES = {name: f"{__name__}.{module}" for module, names in _NAMES.items() for name in names.split()}
 
 
 find_earlier_names()
@@ -141,7 +159,7 @@ find_earlier_names()
 def __getattr__(name: str) -> object:
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module, attribute = _HOMES[name]
-    value: object = getattr(import_module(module), attribute)
+    attribute = "DEFAULT_TEXT" if name == "default_config" else name  # Lightflow's name for it.
+    value: object = getattr(import_module(_HOMES[name]), attribute)
     globals()[name] = value
     return value

@@ -30,13 +30,13 @@ from concurrent.futures import process
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack, suppress
 from itertools import islice
-from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
+from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import open_client
+from meshflow.config.durations import Duration, wait_s
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
-from meshflow.models.job_needs import NeedOptions
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import ArgumentProxy
@@ -81,10 +81,10 @@ class Executor(futures.Executor):
         initargs: Iterable[Any] = (),
         queue: str = "task",
         priority: int = 0,
-        timeout_s: float | None = None,
+        timeout_s: Duration | None = None,
         at_most_once: bool = False,
         cache: bool = False,
-        **needs: Unpack[NeedOptions],
+        **options: Any,
     ) -> None:
         """The executor uses the mesh of `client`, or of the node at `connect` (`host:port`), or the one that the
         configuration names or that runs on this host. If there is none, it starts a local mesh, which ends with the
@@ -95,8 +95,8 @@ class Executor(futures.Executor):
 
         Each task process calls `initializer` with `initargs` once, before its first call for this executor. If both the
         initializer and a function come from a script or notebook, it is called once for each such function, because
-        each has its own globals. `queue`, `priority`, `timeout_s`, `at_most_once`, `cache` and `needs` are those of
-        `calls.CallOptions`.
+        each has its own globals. `queue`, `priority`, `at_most_once`, `cache` and further `options`, such as `timeout`
+        and `retries`, are those of `Client.options`.
 
         `mp_context` exists for programs that were written for a `ProcessPoolExecutor`. It has no effect, because nodes
         start the processes.
@@ -113,7 +113,8 @@ class Executor(futures.Executor):
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
         if initializer is not None and not callable(initializer):
             raise TypeError(f"initializer must be a callable, not {initializer!r}")
-        self._options = CallOptions(queue, priority, timeout_s, at_most_once, cache).changed(needs)
+        options |= {"queue": queue, "priority": priority, "at_most_once": at_most_once, "cache": cache}
+        self._options = CallOptions().changed({**options, "timeout_s": timeout_s})
         self._initializer = initializer
         self._initargs = b"" if initializer is None else dump_initargs(initargs)
         self._name = secrets.token_hex(8)
@@ -174,7 +175,7 @@ class Executor(futures.Executor):
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         chunksize: int = 1,
         buffersize: int | None = None,
     ) -> Iterator[T]:
@@ -194,7 +195,8 @@ class Executor(futures.Executor):
             raise ValueError("chunksize must be >= 1.")
         if buffersize is not None and buffersize < 1:
             raise ValueError(f"buffersize must be at least 1, or None for no limit, not {buffersize}")
-        until = None if timeout is None else time.monotonic() + timeout
+        timeout_s = wait_s(timeout)
+        until = None if timeout_s is None else time.monotonic() + timeout_s
         self._pool.check()
         rows = zip(*iterables, strict=False)
         function = self._with_initializer(fn)

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from meshflow.config.amounts import memory_bytes, offered_amounts
 from meshflow.config.config import Config, password_of, smtp_url, store_url
-from meshflow.config.durations import seconds_of
+from meshflow.config.durations import seconds, seconds_of
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.views.references import NotFound
 
@@ -157,7 +157,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             notify.email,
             smtp_url(notify),
             notify.sender,
-            seconds_of(notify.longer_than),
+            seconds(notify.longer_than) if notify.longer_than else None,
         ),
         "retention": RetentionSettings(
             seconds_of(retention.runs), seconds_of(retention.output), retention.keep or None

@@ -148,8 +148,8 @@ def test_origin_is_tracked_for_nested_settings(monkeypatch: pytest.MonkeyPatch) 
         ("node: {slots: true}", "'node.slots' is True; expected a whole number"),
         ("node: {queues: []}", "'node.queues' is empty"),
         ("node: {queues: [1]}", r"'node.queues' is \[1\]; expected a list of texts"),
-        ("mesh: {timeout_s: 0}", "'mesh.timeout_s' is 0; expected a number above 0"),
-        ("mesh: {timeout_s: .inf}", "'mesh.timeout_s' is inf; expected a number above 0"),
+        ("mesh: {timeout_s: 0}", "'mesh.timeout_s' is 0, but must be above 0"),
+        ("mesh: {timeout_s: .inf}", "'mesh.timeout_s' is inf, but must be a duration"),
         ("mesh: {name: 3}", "'mesh.name' is 3; expected text in quotes"),
         ("mesh: {name: “lab”}", "'mesh.name' is '“lab”'; expected text in plain quotes"),
         ("store: {password: 3}", r"'store.password' is '\*\*\*'; expected text in quotes"),
@@ -358,7 +358,7 @@ def test_an_age_can_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.parametrize("age", ["30", "'30'", "soon", "-3d", "3 months", "d", "3dd", "true", "[3d]", "nans"])
 def test_invalid_retention_age_is_rejected_with_line_number(age: str) -> None:
     """A number without a unit above all: days are not seconds, and what is removed is gone."""
-    with pytest.raises(ConfigLoadError, match=r"line 2.*'retention\.runs' is .*30d, 12h"):
+    with pytest.raises(ConfigLoadError, match=r"line 2.*'retention\.runs' is .*1h30m.*with its unit"):
         loaded(f"retention:\n  runs: {age}\n")
 
 
@@ -375,7 +375,7 @@ def test_limits_are_read_and_out_of_range_values_are_rejected() -> None:
         ("max_value_bytes: 65535", "'limits.max_value_bytes' is 65535; expected at least 65536"),
         ("max_connections: 15", "'limits.max_connections' is 15; expected at least 16"),
         ("max_queued_messages: 0", "'limits.max_queued_messages' is 0; expected at least 1000"),
-        ("max_output_bytes: -1", "'limits.max_output_bytes' is -1; expected a whole number"),
+        ("max_output_bytes: -1", "'limits.max_output_bytes' is -1, but must be a size"),
         ("max_output: 1", "unknown key 'max_output' in section 'limits'; did you mean 'max_output_bytes'"),
     ):
         with pytest.raises(ConfigLoadError, match=f"meshflow.yml line 3: {border}"):
@@ -464,7 +464,7 @@ def test_secrets_of_a_url_are_not_shown(url: str, shown: str) -> None:
         ("when: []", "'notify.when' is empty"),
         ("when: [waiting]", "'notify.when' contains 'waiting', so 'notify.longer_than' must say how long"),
         ("longer_than: 10m", "'notify.longer_than' is only for runs that wait; add 'waiting' to 'notify.when'"),
-        ("longer_than: 10", "'notify.longer_than' is 10; expected a number and a unit"),
+        ("longer_than: soon", "'notify.longer_than' is 'soon', but must be a duration"),
         ("webhook: file:///hush", "'notify.webhook' is no address that begins with https:// or http://"),
         ("webhook: chat.example/hush", "'notify.webhook' is no address"),
         ("webhook: https://chat.example:hush/", "'notify.webhook' is no address"),

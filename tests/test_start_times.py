@@ -15,7 +15,7 @@ def test_start_time_is_parsed_with_offset_or_as_local_time() -> None:
     assert parse_time(" 2026-12-24 18:00 ") == datetime(2026, 12, 24, 18, 0)
 
 
-@pytest.mark.parametrize("text", ["18:00", "tomorrow", "2026-13-01T00:00", ""])
+@pytest.mark.parametrize("text", ["25:00", "soon", "2026-13-01T00:00", ""])
 def test_invalid_start_time_is_rejected_with_example(text: str) -> None:
     with pytest.raises(UsageError, match="2026-12-24T18:00"):
         parse_time(text)

@@ -1,15 +1,39 @@
 """The common arguments of all commands that submit: a workflow and its arguments."""
 
-import re
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 import click
 
 from meshflow.cli.completion import workflows
+from meshflow.config import amounts, durations
 from meshflow.passwords import hide_passwords
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+
+class Quantity(click.ParamType):  # type: ignore[type-arg]  # Older versions of click take no argument.
+    """The type of a flag whose value one of the readers in `config/` reads."""
+
+    def __init__(self, name: str, reader: Callable[[Any], object]) -> None:
+        self.name, self._reader = name, reader
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Seconds or bytes."""
+        try:
+            return self._reader(value)
+        except ValueError as problem:
+            self.fail(f"it is {value!r}, {problem}", param, ctx)
+
+
+TIME = Quantity("time", durations.seconds)
+POSITIVE_TIME = Quantity("time", durations.positive_seconds)
+TIME_WITH_UNIT = Quantity("time", durations.seconds_with_unit)
+MEMORY = Quantity("size", amounts.memory_bytes)
+
+timeout_option = click.option(
+    "--timeout", type=Quantity("time", durations.wait_limit), help="Wait no longer than this: 90s, 10m."
+)
 
 
 def workflow_arguments(function: F) -> F:
@@ -51,44 +75,16 @@ def resource_options(function: F) -> F:
     for decorate in (
         click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
         click.option("--gpus", type=click.IntRange(min=0), metavar="N", help="GPUs for tasks.  [default: all]"),
-        click.option("--memory", metavar="SIZE", callback=_memory, help="Memory for tasks: 60GB.  [default: 90 %]"),
+        click.option("--memory", type=MEMORY, help="Memory for tasks: 60GB.  [default: 90 %]"),
     ):
         function = decorate(function)
     return function
 
 
-def duration(_: click.Context, __: click.Parameter, text: str | None) -> float | None:
-    """The callback for an option that takes a time above 0. Returns its seconds."""
-    from meshflow.config.durations import EXPECTED, seconds_of
-
-    if text is not None and not seconds_of(text):
-        raise click.BadParameter(f"it is {text!r}, expected {EXPECTED}")
-    return None if text is None else seconds_of(text)
-
-
-def job_time(ctx: click.Context, option: click.Parameter, text: str | None) -> float | None:
-    """The same for the time of a batch job, which may have one of Slurm's forms. `8:00` is refused, because Slurm takes
-    it for minutes, and people for hours."""
-    found = re.fullmatch(r"(\d+)-(\d+)(?::(\d+)(?::(\d+))?)?|(\d+):(\d+):(\d+)", text or "")
-    parts = zip(found.groups(), "dhmshms", strict=True) if found else ()
-    return duration(ctx, option, "".join(count + unit for count, unit in parts if count) or text)
-
-
-def _memory(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
-    from meshflow.config.amounts import memory_bytes
-
-    try:
-        return None if text is None else memory_bytes(text)
-    except ValueError as problem:
-        raise click.BadParameter(f"it is {text!r}, {problem}") from None
-
-
 def _offers(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
-    from meshflow.config.amounts import offered_amounts
-
     words = tuple(word for text in texts for word in text.split(","))
     try:
-        offered_amounts(words)
+        amounts.offered_amounts(words)
     except ValueError as problem:
         raise click.BadParameter(f"it is {','.join(words)!r}, {problem}") from None
     return words

@@ -8,6 +8,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from meshflow.cli.arguments import timeout_option
 from meshflow.cli.base import hint
 from meshflow.cli.output import print_json
 from meshflow.cli.progress import JsonLines, Progress
@@ -88,13 +89,13 @@ def progress_of(run: "RunHandle", subscription: "RunSubscription", out: IO[str],
 
 
 def waiting_options(function: F) -> F:
-    """`[--follow] [--wait] [--timeout SECONDS]`."""
+    """`[--follow] [--wait] [--timeout TIME]`."""
     for decorate in (
         click.option(
             "-f", "--follow", is_flag=True, help="Wait for the end, and show progress and the output of the tasks."
         ),
         click.option("-w", "--wait", is_flag=True, help="Wait for the end."),
-        click.option("--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait no longer than this."),
+        timeout_option,
     )[::-1]:
         function = decorate(function)
     return function

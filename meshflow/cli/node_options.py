@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from meshflow.cli.arguments import Quantity
 from meshflow.cli.commands.node import node
 
 
@@ -15,12 +16,15 @@ def node_options(without: Collection[str], helps: Mapping[str, str]) -> list[cli
 
     def keeping_text(option: click.Option) -> click.Option:
         def check(ctx: click.Context, parameter: click.Parameter, value: Any) -> Any:
+            converted = option.type_cast_value(ctx, value) if isinstance(option.type, Quantity) else value
             if option.callback is not None:
-                option.callback(ctx, parameter, value)
+                option.callback(ctx, parameter, converted)
             return value
 
         kept = copy.copy(option)
         kept.callback, kept.help = check, helps.get(option.opts[-1], option.help)
+        if isinstance(option.type, Quantity):
+            kept.type, kept.metavar = click.STRING, option.type.name.upper()
         kept.hidden = not kept.help
         return kept
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from meshflow.cli.arguments import job_time
+from meshflow.cli.arguments import TIME_WITH_UNIT
 from meshflow.cli.base import Command, echo, hint
 from meshflow.cli.output import seconds
 from meshflow.errors import MeshflowError, UsageError
@@ -67,12 +67,12 @@ def pool_options(function: F) -> F:
     """`--slurm N`, `--batch N`, `--time` and `--setup` for a `PoolCommand`. `pool_request` returns their values."""
 
     def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
-        ctx.meta[_KEY][option.name] = job_time(ctx, option, value) if option.name == "time" else value
+        ctx.meta[_KEY][option.name] = value
 
     count = click.IntRange(1, _MAX_JOBS)
     for name, metavar, kind, text in (
         ("--setup", "COMMAND", str, "What each job runs before its node: 'module load cuda'."),
-        ("--time", "TIME", str, "The time of each job: 8h, or 8:00:00."),
+        ("--time", "TIME", TIME_WITH_UNIT, "The time of each job: 8h, or 8:00:00."),
         ("--batch", "N", count, "The same with the commands in the settings 'batch'."),
         ("--slurm", "N", count, "Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch."),
     ):
@@ -91,7 +91,7 @@ def pool_request(ctx: click.Context) -> PoolRequest | None:
         return None
     if given["slurm"] and given["batch"]:
         raise click.UsageError("a pool has one batch system: give --slurm or --batch, not both")
-    if not given["time"]:
+    if given["time"] is None:
         raise click.UsageError(f"a pool needs the time of its jobs, as in: {_EXAMPLE}")
     if not _MIN_TIME_S <= given["time"] <= _MAX_TIME_S:
         raise click.UsageError(f"--time must be from {_MIN_TIME_S}s to a year, as in: {_EXAMPLE}")
@@ -180,7 +180,7 @@ def _template(
     config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str
 ) -> "JobTemplate":
     from meshflow.config.amounts import memory_bytes, offered_amounts
-    from meshflow.config.durations import seconds_of
+    from meshflow.config.durations import positive_seconds
     from meshflow.core.lifetime import IDLE_S
     from meshflow.machines import batch
     from meshflow.network.folder import shared_key_path, state_path
@@ -209,7 +209,7 @@ def _template(
         passed["--gpus"] = options["--gpus"]
     return JobTemplate(
         time_s=request.time_s,
-        idle_s=seconds_of(texts["--idle"]) or IDLE_S,
+        idle_s=positive_seconds(texts["--idle"] or IDLE_S),
         queues=queues,
         resources=resources,
         commands=commands,

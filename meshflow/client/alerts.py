@@ -14,11 +14,11 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypedDict, Unpack
 
+from meshflow.config.amounts import read
 from meshflow.config.config import smtp_url
-from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config.durations import Duration, seconds
 from meshflow.config.notices import problems
 from meshflow.core.notices import Notice, end_notice, may_be_late, pause_s
 from meshflow.errors import MeshflowError, UsageError
@@ -54,7 +54,7 @@ class AlertOptions(TypedDict, total=False):
     email: str | Sequence[str]
     smtp: str
     sender: str
-    longer_than: str | float | timedelta | None
+    longer_than: Duration | None
     run: "str | RunHandle | AsyncRunHandle"
     workflow: str
 
@@ -68,7 +68,7 @@ def start_alert(
     """A started alert; see `Client.on`."""
     if unknown := [name for name in options if name not in AlertOptions.__annotations__]:
         raise UsageError(f"on() has no option {unknown[0]!r}; it has {', '.join(AlertOptions.__annotations__)}")
-    defaults = client.config.settings.notify
+    defaults, longer_than = client.config.settings.notify, options.get("longer_than")
     notices = Notices(
         _texts(when, "when"),
         options.get("command", ""),
@@ -76,7 +76,7 @@ def start_alert(
         _texts(options.get("email", ()), "email"),
         options["smtp"] if "smtp" in options else smtp_url(defaults) if options.get("email") else Notices().smtp,
         options.get("sender", defaults.sender),
-        _seconds(options.get("longer_than")),
+        None if longer_than is None else read("longer_than", seconds, longer_than),
     )
     for name in ("command", "webhook", "smtp", "sender"):
         if not isinstance(getattr(notices, name), str):
@@ -105,16 +105,6 @@ def _texts(given: str | Sequence[str], name: str) -> tuple[str, ...]:
     if not all(isinstance(text, str) for text in texts):
         raise UsageError(f"{name!r} is {given!r:.80}; expected a text, or a list of texts")
     return tuple(map(str, texts))
-
-
-def _seconds(given: str | float | timedelta | None) -> float | None:
-    if given is None:
-        return None
-    length = given.total_seconds() if isinstance(given, timedelta) else given
-    length_s = seconds_of(length) if isinstance(length, str) else length
-    if not isinstance(length_s, int | float) or not 0 <= length_s < math.inf:
-        raise UsageError(f"'longer_than' is {given!r:.80}; expected seconds, a timedelta, or {EXPECTED}")
-    return length_s
 
 
 class RunPoller:

@@ -39,6 +39,7 @@ from meshflow.client.async_run_handle import AsyncPageRun, AsyncRetryPlan, Async
 from meshflow.client.async_wrappers import AsyncSchedules, awaitable
 from meshflow.client.client import Client, PageClient, page_address
 from meshflow.config.config import Config
+from meshflow.config.durations import Duration, wait_s
 from meshflow.ids import RunId
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
@@ -189,7 +190,7 @@ class AsyncClient:
         return AsyncCallScope(self._calls, CallOptions())
 
     def options(self, **changes: Unpack[Options]) -> AsyncCallScope:
-        """An object that submits functions with these options, the fields of `calls.CallOptions`."""
+        """An object that submits functions with these options, as `Client.options`."""
         return self.calling.options(**changes)
 
     @overload
@@ -201,7 +202,7 @@ class AsyncClient:
         *,
         queue: str = "workflow",
         keep_data: bool = False,
-        at: datetime | None = None,
+        at: datetime | str | None = None,
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,
@@ -237,11 +238,13 @@ class AsyncClient:
     _submit_workflow = copies_arguments(awaitable_run(cast(Callable[..., RunHandle], Client.submit)))
 
     @copies_arguments
-    async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
+    async def map(
+        self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any
+    ) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; the shortest iterable counts. Returns
         the futures of the calls, in order, after all calls were submitted. Other code in the loop can run in the
         meantime."""
-        return await map_calls(self.calling, function, iterables)
+        return await map_calls(self.calling, function, iterables, keywords)
 
     map_durable = copies_arguments(awaitable_run(Client.map_durable))
 
@@ -274,10 +277,10 @@ class AsyncClient:
         return await gather(futures, return_exceptions=return_exceptions)
 
     def as_completed(
-        self, futures: Iterable[AsyncFuture[T]], timeout_s: float | None = None
+        self, futures: Iterable[AsyncFuture[T]], timeout: Duration | None = None, *, timeout_s: Duration | None = None
     ) -> AsyncGenerator[AsyncFuture[T], None]:
         """The futures in the order in which they end; as `Client.as_completed`."""
-        return as_completed(futures, timeout_s)
+        return as_completed(futures, wait_s(timeout, timeout_s))
 
     @mark_async
     def keep(self, value: T) -> Coroutine[Any, Any, KeptValue[T]]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 from weakref import WeakSet
 
 from meshflow.client.async_wrappers import AsyncDocument, AsyncWrapper, awaitable
+from meshflow.config.durations import Duration, wait_s
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.moved import former_names
@@ -121,12 +122,13 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         """What its user should know about an ended run; as `RunHandle.notes`."""
         return await self._perform(lambda: self._blocking.notes)
 
-    async def wait(self, timeout_s: float | None = None) -> State:
+    async def wait(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> State:
         """Wait for the end of the run, and return its final state; as `RunHandle.wait`.
 
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
+        timeout_s = wait_s(timeout, timeout_s)
         try:
             async with asyncio.timeout(timeout_s):
                 return await self._final_state()
@@ -157,15 +159,17 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
                     finally:
                         _checking_queues.discard(self._client)
 
-    async def result(self, task: str | None = None, dag: str | None = None) -> Any:
+    async def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
         """The result of a task that has ended, or of the run; as `RunHandle.result`."""
-        if task is None:
-            await self.wait()
+        if task is None or timeout is not None:
+            await self.wait(timeout)
         return await self._perform(partial(self._blocking.result, task, dag))
 
-    async def results(self, timeout_s: float | None = None, *, return_exceptions: bool = False) -> list[Any]:
+    async def results(
+        self, timeout: Duration | None = None, *, return_exceptions: bool = False, timeout_s: Duration | None = None
+    ) -> list[Any]:
         """The results of all calls, for a run that `map_durable` has started; as `RunHandle.results`."""
-        await self.wait(timeout_s)
+        await self.wait(timeout, timeout_s=timeout_s)
         return await self._perform(partial(self._blocking.results, return_exceptions=return_exceptions))
 
     def follow(

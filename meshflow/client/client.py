@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal, Never, ParamSpec, Self, TypeVar,
 from urllib.parse import quote, urlencode
 
 from meshflow.config.config import Config
+from meshflow.config.durations import Duration, wait_s
 from meshflow.errors import UsageError
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Request
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.core.notices import Notice
-    from meshflow.models.job_needs import NeedOptions
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
     from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
@@ -143,17 +143,17 @@ class Client(Session):
         return CallScope(self._calls, CallOptions())
 
     def options(self, **changes: "Unpack[Options]") -> "CallScope":
-        """An object that makes calls with these options: `client.options(queue="gpu").submit(train, 7)`. The options
-        are the fields of `calls.CallOptions`."""
+        """An object that makes calls with these options: `client.options(queue="gpu").submit(train, 7)`. They are
+        `retries`, `timeout`, `cpus` and the others in `docs/options.md`."""
         return self.calling.options(**changes)
 
-    def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> "list[CallFuture[T]]":
+    def map(self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any) -> "list[CallFuture[T]]":
         """Call a function for each element, or for each row of several iterables; the shortest iterable counts. Returns
-        the futures of the calls, in order. Short calls are sent together.
+        the futures of the calls, in order. Each call gets all `keywords`. Short calls are sent together.
 
-        Raises: as `submit` of a function.
+        Raises: as `submit` of a function, and a TypeError if the function does not take a keyword.
         """
-        return self.calling.map(function, *iterables)
+        return self.calling.map(function, *iterables, **keywords)
 
     def map_durable(
         self,
@@ -162,23 +162,24 @@ class Client(Session):
         *iterables: Iterable[Any],
         name: str | None = None,
         queue: str = "task",
-        retries: int = 2,
+        retries: int | None = None,
         calls_per_task: int | None = None,
         here: bool = False,
         pool: str | None = None,
-        **resources: "Unpack[NeedOptions]",
+        **keywords: Any,
     ) -> RunHandle:
         """Call a function for each element, or for each row of several iterables, as a run. When this returns, the mesh
         will make all calls, even if this program ends. `RunHandle.results` returns their results.
 
         Each call is made at least once. A task makes up to 256 calls (`calls_per_task`). If its process or node dies,
-        all its calls are made again; if it is the process, up to `retries` times.
+        all its calls are made again; if it is the process, up to `retries` times, by default twice.
 
         Args:
             name: the name of the run, for `meshflow status`; None: the name of the function.
+            retries: if it is given, a call that raises an error is also made again so often, in the same process.
             here: whether the calls are made in the current folder, and not in those of their nodes.
             pool: the pool in whose batch jobs they are made; None: on any node.
-            resources: `cpus`, `memory`, `gpus`, `duration` and `needs` of each task.
+            keywords: further options of tasks, such as `timeout` and `cpus`. The function gets all other keywords.
 
         Raises:
             PickleFailed: the function or an argument cannot be pickled.
@@ -188,11 +189,10 @@ class Client(Session):
         from meshflow.session.runs.durable import pack_calls
 
         rows = zip(*iterables, strict=False)
-        return self.submit_packed(
-            pack_calls(function, rows, name, calls_per_task=calls_per_task, queue=queue, retries=retries, **resources),
-            here=here,
-            pool=pool,
-        )
+        keywords |= {"queue": queue, "calls_per_task": calls_per_task}
+        if retries is not None:
+            keywords["retries"] = retries
+        return self.submit_packed(pack_calls(function, rows, name, **keywords), here=here, pool=pool)
 
     def keep(self, value: T) -> "KeptValue[T]":
         """A value for use in many calls: `client.map(fit, [kept] * 1000, parameters)`. It is pickled now, and only
@@ -240,15 +240,17 @@ class Client(Session):
         __tracebackhide__ = True  # As in `CallFuture.result`.
         return gather(futures, return_exceptions=return_exceptions)
 
-    def as_completed(self, futures: "Iterable[Future[T]]", timeout_s: float | None = None) -> "Iterator[Future[T]]":
+    def as_completed(
+        self, futures: "Iterable[Future[T]]", timeout: Duration | None = None, *, timeout_s: Duration | None = None
+    ) -> "Iterator[Future[T]]":
         """The futures in the order in which they end. Ctrl-C while waiting ends the calls.
 
         Raises:
-            TimeoutError: not all have ended after this number of seconds.
+            TimeoutError: not all have ended after `timeout`.
         """
         from meshflow.session.calls.calls import as_completed
 
-        return as_completed(futures, timeout_s)
+        return as_completed(futures, wait_s(timeout, timeout_s))
 
     def cancel(self, futures: "CallFuture[Any] | Iterable[CallFuture[Any]]") -> None:
         """End one call or several, even if they are running. Their futures are cancelled, and their processes ended."""
@@ -265,7 +267,7 @@ class Client(Session):
         *,
         queue: str = "workflow",
         keep_data: bool = False,
-        at: datetime | None = None,
+        at: datetime | str | None = None,
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,
@@ -327,7 +329,7 @@ class Client(Session):
         *,
         queue: str = "workflow",
         keep_data: bool = False,
-        at: datetime | None = None,
+        at: datetime | str | None = None,
         warm: bool = False,
         keep_going: bool = False,
         id: str | None = None,

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from meshflow.config.durations import Duration, wait_s
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
@@ -185,12 +186,13 @@ class PageRun(RunHandle):
         """The reason for the last known state, as in `meshflow explain`."""
         return str(self._document["explanation"]["text"])
 
-    def wait(self, timeout_s: float | None = None) -> State:
+    def wait(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> State:
         """Wait for the end of the run, and return its final state.
 
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
+        timeout_s = wait_s(timeout, timeout_s)
         until = None if timeout_s is None else time.monotonic() + timeout_s
         pause_s = _SHORTEST_S
         while not (state := self.state).is_final:
@@ -200,7 +202,7 @@ class PageRun(RunHandle):
             pause_s = min(1.5 * pause_s, _LONGEST_S)
         return state
 
-    def result(self, task: str | None = None, dag: str | None = None) -> Any:
+    def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
         """What the run or one of its tasks has returned, in the forms of JSON; NaN and infinity are floats. Without
         `task`, wait for the end of the run.
 
@@ -208,6 +210,8 @@ class PageRun(RunHandle):
             NotFound: there is no such result.
             RunFailed: no task is named, and the run did not complete.
         """
+        if timeout is not None:
+            self.wait(timeout)
         if task is None and dag is not None:
             return super().result(task, dag)
         if task is None and (state := self.wait()) is not State.COMPLETED:

@@ -37,7 +37,7 @@ from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.job_needs import HERE, NODE
+from meshflow.models.option_table import HERE, NODE
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext

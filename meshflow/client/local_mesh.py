@@ -10,7 +10,7 @@ from typing import Self
 
 from meshflow.client.client import Client, given_config
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
-from meshflow.config.amounts import is_count, memory_bytes, named_amounts
+from meshflow.config.amounts import count, memory_bytes, named_amounts, read
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.session.connection.mesh import NoMesh
@@ -55,17 +55,11 @@ def local(
 
 
 def _resources(memory: int | str | None, gpus: int | None, offers: Mapping[str, int] | None) -> dict[str, object]:
-    if gpus is not None and not is_count(gpus):
-        raise UsageError(f"gpus must be a whole number, or None for all, not {gpus!r}")
-    try:
-        size_bytes = None if memory is None else memory_bytes(memory)
-    except ValueError as problem:
-        raise UsageError(f"memory is {memory!r:.80}, {problem}") from None
-    try:
-        words = [f"{name}={count}" for name, count in named_amounts({} if offers is None else offers).items()]
-    except ValueError as problem:
-        raise UsageError(f"offers is {offers!r:.80}, {problem}") from None
-    return {"memory": size_bytes, "gpus": None if gpus is None else int(gpus), "offers": words}
+    size_bytes = None if memory is None else read("memory", memory_bytes, memory)
+    gpus = None if gpus is None else read("gpus", count, gpus)
+    named = read("offers", named_amounts, {} if offers is None else offers)
+    words = [f"{name}={number}" for name, number in named.items()]
+    return {"memory": size_bytes, "gpus": gpus, "offers": words}
 
 
 class LocalClient(Client):

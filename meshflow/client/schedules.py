@@ -21,6 +21,7 @@ from meshflow.client.load_task import with_loader
 from meshflow.client.resolver import find_and_pack
 from meshflow.client.watches import MAX_PARALLEL, QUIET_S, existing_runs, make_watch, row_names
 from meshflow.config.cron import CronCalendar, check_steps, find_zone
+from meshflow.config.durations import Duration
 from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.core.upkeep.watches import EXISTING, STATUS, reason_of
@@ -167,7 +168,7 @@ class Schedules:
         arguments: Mapping[str, Any] | None = None,
         *,
         ready: str | None = None,
-        quiet_for: float = QUIET_S,
+        quiet_for: Duration = QUIET_S,
         existing: bool = False,
         max_parallel: int = MAX_PARALLEL,
         queue: str = "workflow",
@@ -182,7 +183,7 @@ class Schedules:
 
         Args:
             ready: A file is complete when this marker is beside it, such as `$sample.done`.
-            quiet_for: Without a marker, a file is complete when it has not changed for so many seconds.
+            quiet_for: Without a marker, a file is complete when it has not changed for so long.
             existing: Whether the files that are there already get runs too.
             max_parallel: The maximum number of its runs that are open at a time.
 

@@ -1,11 +1,13 @@
 """Checks what a user gives for a watch, and finds the files that are there already."""
 
-import math
 import os
 import socket
 from collections.abc import Collection
+from functools import partial
 from string import Template
 
+from meshflow.config.amounts import count, read
+from meshflow.config.durations import Duration, seconds
 from meshflow.core.upkeep.watches import run_for
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
@@ -17,7 +19,7 @@ QUIET_S = 5.0
 MAX_PARALLEL = 20
 
 
-def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: float, max_parallel: int) -> FolderWatch:
+def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: Duration, max_parallel: int) -> FolderWatch:
     """The watch for the files with this pattern. The arguments are those of `Schedules.watch`.
 
     Raises:
@@ -30,10 +32,8 @@ def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: floa
         raise UsageError(f"{text!r} has no placeholder, as in '/data/raw/$sample.h5'; {hint}")
     depth = pattern.literals[0].count("/")
     folder = os.path.abspath(pattern.literals[0].rpartition("/")[0] + "/" * bool(depth))
-    if isinstance(quiet_for, bool) or not isinstance(quiet_for, int | float) or not 0 <= quiet_for < math.inf:
-        raise UsageError(f"quiet_for is {quiet_for!r}, but must be a number of seconds, 0 or more")
-    if isinstance(max_parallel, bool) or not isinstance(max_parallel, int) or max_parallel < 1:
-        raise UsageError(f"max_parallel is {max_parallel!r}, but must be a whole number, 1 or more")
+    quiet_s = read("quiet_for", seconds, quiet_for)
+    max_parallel = read("max_parallel", partial(count, least=1), max_parallel)
     if ready is not None:
         _check_marker(ready, pattern.wildcards, folder)
     elif text.endswith("/"):
@@ -43,7 +43,7 @@ def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: floa
     except OSError as problem:
         raise UsageError(f"the folder {folder} cannot be watched: {problem.strerror}") from None
     return FolderWatch(
-        folder, text.split("/", depth)[-1], ready or "", float(quiet_for), max_parallel, socket.gethostname()
+        folder, text.split("/", depth)[-1], ready or "", float(quiet_s), max_parallel, socket.gethostname()
     )
 
 

@@ -30,6 +30,7 @@ from meshflow.config.settings import (
     SourcedValue,
     StoreSettings,
     build,
+    by_field_names,
     expand_env_var,
     with_slots_of_celery,
 )
@@ -100,8 +101,8 @@ class Config:
         path = Path(expand_env_var(filename)) if filename is not None else find_file()
         if path is None and strict:
             raise ConfigLoadError(f"no configuration file was found; looked for {', '.join(map(str, _candidates()))}")
-        given = dict(_read_file(path)) if path is not None else {}
-        variables = dict(_read_environment(os.environ))
+        given = by_field_names(_read_file(path)) if path is not None else {}
+        variables = by_field_names(_read_environment(os.environ))
         if ("store", "url") in variables:
             given = {key: given_value for key, given_value in given.items() if key[0] != "store"}
         self._set({**given, **variables}, path)
@@ -113,7 +114,7 @@ class Config:
         Raises:
             ConfigLoadError: a setting is wrong.
         """
-        self._set(dict(_flatten(conf_dict or {}, lambda key: "the given dictionary", Path.cwd())), None)
+        self._set(by_field_names(_flatten(conf_dict or {}, lambda key: "the given dictionary", Path.cwd())), None)
         self._extend_module_path()
 
     def set_to_default(self) -> None:

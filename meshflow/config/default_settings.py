@@ -27,7 +27,7 @@ mesh:
   advertise: ''             # host name or address at which other nodes reach this node
   key_file: ''              # empty: the key of this host's mesh, created at the first start
   preset: ''                # local, lan or wan: how soon a silent node is declared dead; empty: depends on `bind`
-  timeout_s: 5.0            # seconds a client waits for a node to answer
+  timeout: 5s               # how long a client waits for a node to answer
 
 store:
   url: ''                   # mongodb://user@host/database; empty: the embedded store
@@ -72,7 +72,7 @@ batch:                      # for pools of batch jobs: meshflow up --slurm, or -
   wait_s: 30.0              # how long tasks wait before they get a job
   submit_s: 10.0            # pause between two jobs
   poll_s: 60.0              # pause between two lists of the jobs
-  timeout_s: 60.0           # time for each command
+  timeout: 60s              # time for each command
   max_pending: 4            # jobs of a pool that may wait in the batch system
 
 limits:

@@ -8,13 +8,14 @@ Sections of Lightflow's configuration that have no meaning in MeshFlow are ignor
 import difflib
 import math
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
-from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config import amounts, durations
 from meshflow.config.eviction import POLICIES
+from meshflow.config.moments import TABLE_FORM
 from meshflow.config.notices import problems
 from meshflow.config.redaction import redact
 from meshflow.errors import ConfigLoadError
@@ -30,13 +31,6 @@ SSH_PREFIX = "ssh://"
 
 _MAX_EXPANSIONS = 10
 
-Age = NewType("Age", str)
-"""`30d`, `12h` (`durations.py`); empty: no limit."""
-
-
-Size = NewType("Size", str)
-"""`60GB` (`amounts.py`); empty: it is not set."""
-
 Offers = NewType("Offers", tuple[str, ...])
 """Words such as `detector=1`."""
 
@@ -51,6 +45,31 @@ class _Rule(NamedTuple):
     may_be_zero: bool = False
     reason: str = ""
     """The reason for these limits."""
+    reader: Callable[[Any], object] | None = None
+    """The reader of its quantity, which takes the place of that of its type."""
+
+
+def _as_text(reader: Callable[[Any], object]) -> _Rule:
+    """The rule for a quantity that is kept as it was written, and may be empty."""
+
+    def check(value: object) -> str:
+        if value != "":
+            reader(value)
+        return str(value).strip()
+
+    return _Rule(reader=check)
+
+
+def _milliseconds(value: object) -> int:
+    return int(str(value)) if str(value).strip().isdecimal() else math.ceil(1000 * durations.seconds_with_unit(value))
+
+
+_BYTES = _Rule(reader=amounts.size_bytes)
+
+Seconds = Annotated[float, _Rule(reader=durations.positive_seconds)]
+
+Age = Annotated[str, _as_text(durations.seconds_with_unit)]
+"""`30d`, `12h`; empty: no limit."""
 
 
 class NodeSettings(Struct):
@@ -66,7 +85,7 @@ class NodeSettings(Struct):
     """Installed packages that all runs get, imported at the start of the node."""
     templates: int = 6
     """The number of kinds of runs whose imports are kept for later runs; 0: each run imports its packages itself."""
-    memory: Size = Size("")
+    memory: Annotated[str, _as_text(amounts.memory_bytes)] = ""
     """The memory for tasks; empty: nine tenths of what there is, unless other nodes of the host have taken it."""
     gpus: int | None = None
     """The number of devices for tasks; None: all that other nodes of the host have not taken."""
@@ -94,7 +113,7 @@ class MeshSettings(Struct):
     preset: str = ""
     """`local`, `lan` or `wan`: how long the mesh waits before it declares a silent node dead; empty: `local` for a node
     that only its own host can reach, else `lan`."""
-    timeout_s: float = 5.0
+    timeout_s: Seconds = 5.0
     """The seconds that a client waits for the answer of a node before it tries the next; raise it on slow links."""
 
     @property
@@ -117,7 +136,7 @@ class StoreSettings(Struct):
     password: str = ""
     auth_source: str = "admin"
     auth_mechanism: str = ""
-    connect_timeout: int = 0
+    connect_timeout: Annotated[int, _Rule(reader=_milliseconds)] = 0
     """Milliseconds to wait for a server, as in Lightflow; 0: the default of the store."""
     copy: bool = True
     """Whether this host may keep a replica after `meshflow store replicate`."""
@@ -137,20 +156,20 @@ class RedisSettings(Struct):
     """The file with the password for clients."""
     copies: int = 1
     """The number of nodes with a copy of each key, in addition to the first."""
-    max_memory_bytes: int = 0
+    max_memory_bytes: Annotated[int, _BYTES] = 0
     """The limit for the keys and values of one node; 0: no limit."""
     policy: str = "noeviction"
     """The keys that are removed if the limit is exceeded, with the names of Redis."""
-    save_s: int = 60
+    save_s: Annotated[int, _Rule(reader=lambda value: math.ceil(durations.seconds(value)))] = 60
     """The seconds between two saves of changed keys in the store; 0: keys are not saved."""
 
 
 class RetentionSettings(Struct):
     """The time after which a node removes the data of runs. By default, it keeps everything."""
 
-    runs: Age = Age("")
+    runs: Age = ""
     """Runs that ended longer ago are removed with all their data, except those that `keep` protects."""
-    output: Age = Age("")
+    output: Age = ""
     """The output of tasks is removed this long after the end of their run; empty: with the run."""
     keep: int = 0
     """This number of the newest runs of each workflow is kept; without `runs`, all others are removed. 0: no effect."""
@@ -174,7 +193,7 @@ class NotifySettings(Struct):
     """The file with the password for the user in `smtp`."""
     sender: str = ""
     """The sender of the mails; empty: the user of `smtp` if that is an address, or `meshflow@` and the host."""
-    longer_than: Age = Age("")
+    longer_than: Annotated[str, _as_text(durations.seconds)] = ""
     """With `waiting`: a run that waits for longer than this causes a notice."""
 
 
@@ -200,13 +219,13 @@ class BatchSettings(Struct):
     list: str = ""
     cancel: str = ""
     """These three are the commands for `meshflow up --batch` (`machines/batch.py`)."""
-    wait_s: float = 30.0
+    wait_s: Seconds = 30.0
     """Tasks must wait this long before they get a job."""
-    submit_s: float = 10.0
+    submit_s: Seconds = 10.0
     """The pause between two jobs."""
-    poll_s: float = 60.0
+    poll_s: Seconds = 60.0
     """The pause between two lists of the jobs."""
-    timeout_s: float = 60.0
+    timeout_s: Seconds = 60.0
     """The time for each command."""
     max_pending: Annotated[int, _Rule(minimum=1)] = 4
     """The number of jobs of a pool that may wait in the batch system."""
@@ -217,7 +236,7 @@ class LimitSettings(Struct):
 
     max_message_bytes: Annotated[
         int,
-        _Rule(
+        _BYTES._replace(
             minimum=64 * 1024 * 1024,
             reason="the code of a task (up to 32 MiB) and its inputs (24 MiB) are sent in one message",
         ),
@@ -229,19 +248,22 @@ class LimitSettings(Struct):
     max_connections: Annotated[int, _Rule(minimum=16)] = 4096
     """The number of connections that a node accepts at the same time."""
     max_value_bytes: Annotated[
-        int, _Rule(minimum=64 * 1024, may_be_zero=True, reason="up to 64 KiB travel with a task; 0 means no limit")
+        int,
+        _BYTES._replace(
+            minimum=64 * 1024, may_be_zero=True, reason="up to 64 KiB travel with a task; 0 means no limit"
+        ),
     ] = 0
     """The size of the largest value that a task passes on, pickled. 0: only memory and disks limit it."""
-    max_shelf_bytes: int = 0
+    max_shelf_bytes: Annotated[int, _BYTES] = 0
     """The memory for the large results on a node; further results are on its disk. 0: a quarter of the memory."""
-    max_output_bytes: int = 10 * 1024 * 1024
+    max_output_bytes: Annotated[int, _BYTES] = 10 * 1024 * 1024
     """The size of the output of an attempt that is kept."""
 
 
 class CliSettings(Struct):
     """The settings for the output of the command line."""
 
-    time_format: str = "%d/%m/%Y %H:%M:%S"
+    time_format: str = TABLE_FORM
     """`strftime` form of local times in tables."""
 
 
@@ -297,6 +319,21 @@ SECTIONS: dict[str, type] = {
 
 _FREE_SECTIONS = ("extensions", "logging")
 """These sections accept any keys."""
+
+
+def by_field_names(values: Iterable[tuple[Key, SourcedValue]]) -> dict[Key, SourcedValue]:
+    """The values of one source, in which `timeout` stands for the field `timeout_s`.
+
+    Raises:
+        ConfigLoadError: it has both.
+    """
+    given = dict(values)
+    for section in ("mesh", "batch"):
+        if sourced := given.pop((section, "timeout"), None):
+            if (section, "timeout_s") in given:
+                raise ConfigLoadError(f"{sourced.origin}: timeout_s is the former name of timeout; give only timeout")
+            given[section, "timeout_s"] = sourced
+    return given
 
 
 def with_slots_of_celery(given: Mapping[Key, SourcedValue]) -> Mapping[Key, SourcedValue]:
@@ -371,6 +408,21 @@ def _set_unchecked(branch: dict[str, object], key: Key, sourced: SourcedValue) -
 
 def _convert(annotation: Any, key: Key, sourced: SourcedValue) -> object:
     kind, rule = get_args(annotation) if get_origin(annotation) is Annotated else (annotation, _Rule())
+    try:
+        value = rule.reader(sourced.value) if rule.reader else _plain_value(kind, rule, key, sourced)
+    except ValueError as problem:
+        raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {sourced.value!r}, {problem}") from None
+    if isinstance(value, int) and not rule.minimum <= value <= rule.maximum and (value or not rule.may_be_zero):
+        bound = f"at least {rule.minimum}" if value < rule.minimum else f"at most {rule.maximum}"
+        if rule.reason:
+            bound += f": {rule.reason}"
+        raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {sourced.value!r}; expected {bound}")
+    # A URL without a scheme or port, but with a slash or a suffix, is the path of a store's file.
+    is_path = ":" not in str(value).partition("/")[0] and ("/" in str(value) or "." in str(value))
+    return _absolute(value, sourced.folder) if rule.is_path or (rule.is_url and is_path) else value
+
+
+def _plain_value(kind: object, rule: _Rule, key: Key, sourced: SourcedValue) -> object:
     reader, expected = _READERS[kind]
     # A number may have been written as a text, and names without brackets. A path may contain a comma.
     is_text = sourced.is_text or (isinstance(sourced.value, str) and not rule.is_path)
@@ -381,14 +433,7 @@ def _convert(annotation: Any, key: Key, sourced: SourcedValue) -> object:
         quotes = " in plain quotes, not in printed ones" if has_curly_quotes else " in quotes" if is_bare else ""
         redacted = redact(sourced.value, key[-1])
         raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {redacted!r}; expected {expected}{quotes}")
-    if isinstance(value, int) and not rule.minimum <= value <= rule.maximum and (value or not rule.may_be_zero):
-        bound = f"at least {rule.minimum}" if value < rule.minimum else f"at most {rule.maximum}"
-        if rule.reason:
-            bound += f": {rule.reason}"
-        raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {sourced.value!r}; expected {bound}")
-    # A URL without a scheme or port, but with a slash or a suffix, is the path of a store's file.
-    is_path = ":" not in str(value).partition("/")[0] and ("/" in str(value) or "." in str(value))
-    return _absolute(value, sourced.folder) if rule.is_path or (rule.is_url and is_path) else value
+    return value
 
 
 def _absolute(value: object, folder: Path) -> object:
@@ -413,8 +458,7 @@ def _integer(sourced: SourcedValue) -> int | None:
     if sourced.is_text:
         text = str(sourced.value).strip()
         return int(text) if text.isdecimal() else None
-    value = sourced.value
-    return value if isinstance(value, int) and not isinstance(value, bool) and value >= 0 else None
+    return amounts.count(sourced.value) if amounts.is_count(sourced.value) else None
 
 
 def _switch(sourced: SourcedValue) -> bool | None:
@@ -422,37 +466,11 @@ def _switch(sourced: SourcedValue) -> bool | None:
     return words.get(str(sourced.value).strip().lower())
 
 
-def _seconds(sourced: SourcedValue) -> float | None:
-    value = sourced.value
-    if not isinstance(value, (str, int, float) if sourced.is_text else (int, float)) or isinstance(value, bool):
-        return None
-    try:
-        number = float(value)
-    except ValueError:
-        return None
-    return number if 0 < number < math.inf else None
-
-
-def _age(sourced: SourcedValue) -> str | None:
-    text = sourced.value.strip() if isinstance(sourced.value, str) else None
-    return text if text == "" or (text is not None and seconds_of(text) is not None) else None
-
-
-def _size(sourced: SourcedValue) -> str | None:
-    from meshflow.config.amounts import memory_bytes  # Few settings need it.
-
-    with suppress(ValueError):
-        return str(sourced.value) if sourced.value == "" or memory_bytes(sourced.value) else None
-    return None
-
-
 def _offers(sourced: SourcedValue) -> tuple[str, ...] | None:
-    from meshflow.config.amounts import offered_amounts
-
     value = sourced.value
     words = tuple(f"{name}={count}" for name, count in value.items()) if isinstance(value, dict) else _texts(sourced)
     with suppress(ValueError):
-        offered_amounts(words or ())
+        amounts.offered_amounts(words or ())
         return words
     return None
 
@@ -470,10 +488,7 @@ _READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     bool: (_switch, "true or false"),
     int: (_integer, "a whole number from 0 on"),
     int | None: (_integer, "a whole number from 0 on"),
-    Size: (_size, "a size with a unit, such as 60GB"),
     Offers: (_offers, "names with counts, such as [detector=1]"),
-    float: (_seconds, "a number above 0"),
-    Age: (_age, f"{EXPECTED}, or an empty text"),
     tuple[str, ...]: (_texts, "a list of texts"),
 }
 

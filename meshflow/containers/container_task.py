@@ -7,6 +7,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self, Unpack
 
+from meshflow.config import durations
+from meshflow.config.amounts import read
+from meshflow.config.durations import Duration
 from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount
 from meshflow.containers.running import find_runtime, run_container
 from meshflow.containers.runtimes import is_path, reads_variable
@@ -50,7 +53,7 @@ class ContainerTask(CommandStep):
         mounts: Sequence[Mount] = (),
         memory: PerElement[int | str] = None,
         cpus: PerElement[float] = None,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
         network: bool = True,
         runtime: str | None = None,
         executor: StepExecutor | None = None,
@@ -73,7 +76,7 @@ class ContainerTask(CommandStep):
             mounts: Further folders of the node that the containers can use.
             memory: What the task needs, and the limit for each command, in bytes or as `2 GB`; None: no limit.
             cpus: The same for the number of processors, for example `1.5`; None: one slot, and no limit.
-            time_limit: The maximum seconds for each command, including the pull of its image; None: no limit.
+            time_limit: The time for each command, including the pull of its image. `timeout` is that for all.
             network: Whether the commands have a network.
             runtime: `podman`, `docker` or `apptainer`; None: the first of these that the node has.
             executor: An executor of the kind `docker`; None: the default one.
@@ -90,14 +93,12 @@ class ContainerTask(CommandStep):
         super().__init__(name, commands, arg, env, executor, **options)
         if image is not None and (not isinstance(image, str) or not image):
             raise UsageError(f"the image of task {name!r} is {image!r:.80}, but must be the name of one")
-        if time_limit is not None and not time_limit > 0:
-            raise UsageError(f"time_limit of task {name!r} is {time_limit!r}, but must be above 0")
         self._image = image
         self._workspace = workspace
         self._refuse_own_folder()
         self._mounts = tuple(mounts)
         self._set_limits()
-        self._time_limit_s = time_limit
+        self._time_limit_s = read(f"task {name!r}: time_limit", durations.time_limit, time_limit)
         self._has_network = network
         self._runtime = runtime
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from meshflow.dependencies.check import RecordedResult
 from meshflow.dependencies.observer import observer
+from meshflow.models.coroutines import completed
 
 
 class ObservedFunction:
@@ -18,7 +19,7 @@ class ObservedFunction:
         try:
             observer.record_values((arguments, keywords))
             observer.record_code(self, (self._function,), is_loaded=True)
-            result = self._function(*arguments, **keywords)
+            result = completed(self._function(*arguments, **keywords))
             observer.record_versions((self._function, arguments, keywords))
         finally:
             record = observer.end()

@@ -10,8 +10,9 @@ The node that runs count_task needs podman, docker or apptainer. Without one of 
 with a message.
 """
 
+from meshflow import ContainerTask
 from meshflow.models import Dag
-from meshflow.tasks import ContainerTask, PythonTask
+from meshflow.tasks import PythonTask
 
 count_task = ContainerTask(
     "count_task",

@@ -12,8 +12,7 @@ of the two next tasks. For the task that was skipped, report gets None.
     read_3 -/                 \\-> archive -/
 """
 
-from meshflow import task, workflow
-from meshflow.models import Action
+from meshflow import Action, task, workflow
 
 
 @task(retries=2)

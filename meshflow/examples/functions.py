@@ -9,8 +9,8 @@ of the standard library, and print_task prints the result.
     square_task -> mean_task -> print_task
 """
 
+from meshflow import FunctionTask
 from meshflow.models import Dag, Option, Parameters
-from meshflow.tasks import FunctionTask
 
 parameters = Parameters([Option("count", default=3, help="how many numbers to take the mean of", type=int)])
 

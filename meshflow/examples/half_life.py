@@ -23,9 +23,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import gettempdir
 
-from meshflow import task, workflow
+from meshflow import NotebookTask, task, workflow
 from meshflow.models import MultiTaskData
-from meshflow.tasks import NotebookTask
 
 CHANNELS = range(64)
 PEAK = range(26, 39)

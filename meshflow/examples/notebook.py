@@ -13,8 +13,9 @@ import json
 from pathlib import Path
 from tempfile import gettempdir
 
+from meshflow import NotebookTask
 from meshflow.models import Dag
-from meshflow.tasks import NotebookTask, PythonTask
+from meshflow.tasks import PythonTask
 
 FOLDER = Path(gettempdir(), "meshflow-notebook-example")
 

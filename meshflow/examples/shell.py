@@ -9,8 +9,8 @@ print_task uses the number in its own command. Write two dollar signs for a doll
     count_task -> print_task
 """
 
+from meshflow import ShellTask
 from meshflow.models import Dag, Option, Parameters
-from meshflow.tasks import ShellTask
 
 parameters = Parameters([Option("text", default="it's $5 & more", help="of which the words are counted")])
 

@@ -11,9 +11,7 @@ merges all of them. A second run only repeats what has changed. The files are in
 
 from pathlib import Path
 
-from meshflow import workflow
-from meshflow.tasks import ShellTask
-from meshflow.volumes import Volume, find_files
+from meshflow import ShellTask, Volume, find_files, workflow
 
 index = ShellTask("index", "bwa index -p index/genome genome.fa", inputs=["genome.fa"], outputs=["index/"])
 align = ShellTask(

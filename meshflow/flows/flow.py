@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from meshflow.config.config import Config, workflow_folders
+from meshflow.config.durations import Duration, wait_s
 from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowInvalid, ParameterNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text, texts
@@ -176,8 +177,9 @@ class Flow:
         client: Session,
         task_name: str | None = None,
         run_config: FlowRunConfig | None = None,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None,
         cancel_on_timeout: bool = True,
+        timeout_s: Duration | None = None,
     ) -> Any:
         """Run this flow alone, wait for its end, and return the result of the task with exactly that name. None:
         `{task: value}` for all tasks.
@@ -185,6 +187,7 @@ class Flow:
         Raises: as `run`, `await_success` and `task_value`; TaskNotInFlowError before it starts, if that is known.
         """
         check_blocking(client)
+        timeout_s = wait_s(timeout, timeout_s)
         check_task([self.ship(client.config).outline()], task_name, self.name)
         run = self.run(parameters, client=client, run_config=run_config)
         await_success(run, self.name, timeout_s, cancel_on_timeout=cancel_on_timeout)

@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import Source, errors_in_file, path_of, read_document
+from meshflow.config.durations import Duration, wait_s
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowNotFound
 from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowError, FlowInvalid, TaskNotInFlowError
@@ -230,8 +231,9 @@ class FlowOfFlows:
         client: Session,
         task_name: str | None = None,
         run_config: FlowRunConfig | None = None,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None,
         cancel_on_timeout: bool = True,
+        timeout_s: Duration | None = None,
     ) -> Any:
         """Run the flow of flows, wait for its end, and return the result of the task with exactly that name. If several
         flows have such a task, return the list of their results. None: `{flow: {task: value}}` for all tasks.
@@ -241,6 +243,7 @@ class FlowOfFlows:
             EmptyResultError: the task has returned nothing.
         """
         check_blocking(client)
+        timeout_s = wait_s(timeout, timeout_s)
         check_task([*self._outlines.values()], task_name, self.name, self.project_name)
         run = self.run(parameters, client=client, run_config=run_config)
         await_success(run, self.name, timeout_s, cancel_on_timeout=cancel_on_timeout)

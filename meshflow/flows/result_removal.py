@@ -8,8 +8,9 @@ one may belong to a result that is just being saved.
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from datetime import timedelta
 
+from meshflow.config.amounts import read
+from meshflow.config.durations import Duration, seconds_with_unit
 from meshflow.core.upkeep.cleaner import ORPHAN_S
 from meshflow.errors import UsageError
 from meshflow.flows.clients import check_blocking
@@ -21,7 +22,7 @@ from meshflow.session.runs.session import Session
 
 
 def remove_results(
-    flow: str | None = None, *, client: Session, older_than: timedelta | None = None, keep: int | None = None
+    flow: str | None = None, *, client: Session, older_than: Duration | None = None, keep: int | None = None
 ) -> list[ResultRef]:
     """Permanently remove saved results of this flow; None: of all flows. Returns the removed results.
 
@@ -35,9 +36,9 @@ def remove_results(
     """
     check_blocking(client)
     if older_than is None and keep is None:
-        raise UsageError("say which results: older_than=timedelta(...), keep=N, or both; keep=0 removes all")
+        raise UsageError("say which results: older_than='30d', keep=N, or both; keep=0 removes all")
     now = time.time()
-    saved_before = None if older_than is None else now - older_than.total_seconds()
+    saved_before = None if older_than is None else now - read("older_than", seconds_with_unit, older_than)
     removed = remove_result_records(client.mesh.perform, flow, saved_before, keep, now)
     sweep(client.mesh.perform)
     return [ResultRef(record.name, record.run) for record in removed]

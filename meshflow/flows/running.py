@@ -10,6 +10,7 @@ from meshflow.flows.errors import FlowFailedError
 from meshflow.flows.fields import read_labels
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.results import raise_with_error
 from meshflow.views.references import WaitTimeout
 
 
@@ -21,7 +22,7 @@ class FlowRunConfig:
     """This has no effect, because the mesh reports the end of a run without polling."""
     parameters: Mapping[str, Any] = field(default_factory=dict)
     """Further parameters. Parameters in the call itself take precedence."""
-    scheduled_start_time: datetime | None = None
+    scheduled_start_time: datetime | str | None = None
     """The time of the start (without a time zone: local time); None: at once."""
     labels: tuple[str, ...] = ()
     """The queue for the tasks, instead of the queue of the flow. Flows with their own labels keep them."""
@@ -67,4 +68,5 @@ def await_success(run: RunHandle, flow: str, timeout_s: float | None, *, cancel_
         run.cancel(reason)
         raise WaitTimeout(f"flow {flow!r} was cancelled (run {run.id}): {reason}") from None
     if state is not State.COMPLETED:
-        raise FlowFailedError(flow, run.id, state.value, run.reason.partition("\n")[0])
+        failure = FlowFailedError(flow, run.id, state.value, run.reason.partition("\n")[0])
+        raise_with_error(failure, run.session.ask, run.view())

@@ -61,9 +61,6 @@ _TUPLE_REPR = re.compile(r"^\(([^()]*,[^()]*)\)$")
 _TYPOGRAPHIC_QUOTES = re.compile("[\\[{,:]\\s*[“”„]")
 """Typographic quotes at the beginning of a text. Mail programs create them from plain ones."""
 
-_CLOCK = re.compile(r"(?:(\d+) days?, )?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)")
-"""A duration in the form in which Python prints it."""
-
 _MESSAGES = {
     "Expected `object`": 'expected a text such as {"a": 1}',
     "Expected `array`": "expected a list such as [1, 2]",
@@ -197,11 +194,8 @@ def _parse_scalar(text: str, kind: Any) -> Any:
         return None
     if kind in _TIME_TYPES:
         return _parse_time(text.strip(), kind)
-    if kind is timedelta:
-        if (length_s := seconds_of(text)) is not None:
-            return timedelta(seconds=length_s)
-        if found := _CLOCK.fullmatch(text.strip()):
-            return timedelta(int(found[1] or 0), hours=int(found[2]), minutes=int(found[3]), seconds=float(found[4]))
+    if kind is timedelta and (length_s := seconds_of(text)) is not None:
+        return timedelta(seconds=length_s)
     if get_origin(kind) is Literal:
         return _choose(text, {str(each): each for each in get_args(kind)})
     if isinstance(kind, type) and issubclass(kind, Enum) and not (issubclass(kind, Flag) and text.isdecimal()):

@@ -7,14 +7,13 @@ fingerprint.
 import math
 import os
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
 from functools import lru_cache
 from typing import Any, TypeAlias, TypedDict, TypeVar
 
-from meshflow.config import durations
-from meshflow.config.amounts import is_count, is_number, memory_bytes, named_amounts
+from meshflow.config.durations import Duration
 from meshflow.errors import UsageError
-from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, to_text
+from meshflow.models.option_table import read_options
+from meshflow.protocol.resources import DURATION, MEMORY, amounts_of, to_text
 
 T = TypeVar("T")
 
@@ -23,9 +22,6 @@ PerElement: TypeAlias = T | Callable[..., T | None] | None
 
 _MAX_EXACT = 256
 """After this number of different needs in a map, sizes and times are rounded, because each costs its owner memory."""
-
-HERE, NODE = "here", "node"
-"""The environments that are no paths."""
 
 granted = ""
 """What the node has set aside for the task that runs in this process."""
@@ -40,7 +36,7 @@ class NeedOptions(TypedDict, total=False):
     """What its node sets aside for it, in bytes or as `"30 GB"`."""
     gpus: PerElement[int]
     """The number of devices that it has for itself."""
-    duration: PerElement[float | str | timedelta]
+    duration: PerElement[Duration]
     """The time that its node must have left, in seconds or as `"2h"`. Only `timeout` ends a task."""
     needs: PerElement[Mapping[str, int]]
     """Counts of what nodes offer by name, such as `{"detector": 1}`."""
@@ -61,35 +57,21 @@ def environment_name(subject: str, value: object) -> str:
     Raises:
         UsageError: it is no path.
     """
-    if value is None:
-        return ""
-    name = os.fspath(value) if isinstance(value, os.PathLike) else value
-    if not (isinstance(name, str) and name):
-        raise UsageError(
-            f'{subject}: environment is {value!r:.80}, but must be a file or a folder, such as "requirements.txt", '
-            f'or "{HERE}" or "{NODE}"'
-        )
-    return os.path.join(os.curdir, name) if name is not value and name in (HERE, NODE) else name
+    return read_options(subject, {"environment": value})["environment"] or ""
 
 
 def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """The text of the options that have values, and the options that are functions. `subject` begins a message.
 
     Raises:
-        TypeError: there is no such option.
         UsageError: an option is out of its range.
     """
-    for option in options.keys() - NeedOptions.__annotations__.keys():
-        raise TypeError(f"{subject} got an unexpected keyword argument {option!r}")
-    environment_name(subject, options.get("environment"))
-    functions = {option: value for option, value in options.items() if callable(value)}
+    values = read_options(subject, options)
+    functions = {option: value for option, value in values.items() if callable(value)}
     amounts: dict[str, int] = {}
-    for option, value in options.items():
+    for option, value in values.items():
         if value is not None and option not in functions and option != "environment":
-            try:
-                amounts |= named_amounts(value) if option == "needs" else {option: _READERS[option](value)}
-            except ValueError as problem:
-                raise UsageError(f"{subject}: {option} is {value!r:.80}, {problem}") from None
+            amounts |= value if option == "needs" else {option: math.ceil(value)}
     if timeout is not None and amounts.get(DURATION, 0) > math.ceil(timeout):
         raise UsageError(
             f"{subject}: duration is {options[DURATION]!r}, but timeout={timeout:g} ends it before that; raise "
@@ -140,26 +122,3 @@ class NeedsText(str):
 
 needs_text = lru_cache(maxsize=256)(NeedsText)
 """Tasks with equal needs have one object, and so are of one series."""
-
-
-def _cpus(value: Any) -> int:
-    if not is_number(value):
-        raise ValueError("but must be a number above 0, such as cpus=4")
-    return math.ceil(float(value))
-
-
-def _gpus(value: Any) -> int:
-    if not is_count(value):
-        raise ValueError("but must be a whole number of devices, such as gpus=1")
-    return int(value)
-
-
-def _duration_s(value: Any) -> int:
-    seconds = durations.seconds_of(value) if isinstance(value, str) else value
-    seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
-    if seconds is None or not is_number(seconds):
-        raise ValueError('but must be seconds above 0, or a time such as "2h" or "45 min"')
-    return math.ceil(float(seconds))
-
-
-_READERS: dict[str, Callable[[Any], int]] = {CPUS: _cpus, MEMORY: memory_bytes, GPUS: _gpus, DURATION: _duration_s}

@@ -4,13 +4,12 @@ They are separate from the other attributes of a task, because Lightflow did not
 Lightflow may use a name like `timeout` for its own purpose, which must neither fail nor affect the mesh.
 """
 
-import math
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import lru_cache
 from typing import Any
 
 from meshflow.errors import UsageError
+from meshflow.models.option_table import read_options
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,32 +27,26 @@ class JobOptions:
 
 
 def validate_options(task_name: str, *given: Any) -> JobOptions:
-    """The `JobOptions` with these values. They are refused if a value is out of its range, or if they contradict each
-    other.
-
-    Raises:
-        UsageError: the message names the task, the option and its range.
-    """
+    """The `JobOptions` with these values. Raises as `read_options`."""
     try:
-        options, problem = _options(*given)
-    except TypeError:  # Not hashable.
-        options, problem = _options.__wrapped__(*given)
-    if problem:
-        raise UsageError(f"task {task_name!r}{problem}")
-    return options
+        return _shared_options(*given)
+    except (TypeError, UsageError):  # A value is not hashable, or the message needs the name.
+        return _options(f"task {task_name!r}", given)
 
 
-def validate_resumes(task_name: str, resumes: int, *, at_most_once: bool) -> int:
-    """The option `resumes`. It is not among the `JobOptions`, whose fields are fixed by the pickles in stores.
+def _options(subject: str, given: tuple[Any, ...]) -> JobOptions:
+    names = [field.name for field in fields(JobOptions)]
+    return JobOptions(**read_options(subject, dict(zip(names, given, strict=False))))
 
-    Raises:
-        UsageError: as `validate_options`.
-    """
-    if not _is_count(resumes) or resumes < 0:
-        raise UsageError(f"task {task_name!r}: resumes is {resumes!r:.80}, but must be a whole number, 0 or more")
-    if at_most_once:
-        raise UsageError(f"task {task_name!r} has at_most_once, which allows one attempt, and {resumes=}; choose one")
-    return resumes
+
+# Thousands of tasks have the same options, and so have them in one object. `typed`: True equals 1, but is no count.
+@lru_cache(maxsize=64, typed=True)
+def _shared_options(*given: Any) -> JobOptions:
+    return _options("", given)
+
+
+class TaskVariables(dict[str, str]):
+    """The option `env` of a function. Versions that would ignore it lack this class, and so cannot run the task."""
 
 
 class JobOption:
@@ -67,45 +60,3 @@ class JobOption:
 
     def __get__(self, task: Any, owner: type) -> Any:
         return self if task is None else getattr(task.job_options, self._name)
-
-
-def _is_count(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
-def _is_number(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool) and -math.inf < value < math.inf
-
-
-def _is_flag(value: object) -> bool:
-    return isinstance(value, bool)
-
-
-_RANGES: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "retries": (lambda value: _is_count(value) and value >= 0, "a whole number, 0 or more"),
-    "retry_delay": (lambda value: _is_number(value) and value >= 0, "a number of seconds, 0 or more"),
-    "backoff": (lambda value: _is_number(value) and value >= 1, "a factor, 1 or more"),
-    "timeout": (lambda value: value is None or (_is_number(value) and value > 0), "seconds above 0, or None"),
-    "priority": (_is_count, "a whole number"),
-    "at_most_once": (_is_flag, "True or False"),
-    "cache": (_is_flag, "True or False"),
-    "persist": (_is_flag, "True or False"),
-}
-
-
-# Thousands of tasks have the same options, and so have them in one object. `typed`: True equals 1, but is no count.
-@lru_cache(maxsize=64, typed=True)
-def _options(*given: Any) -> tuple[JobOptions, str]:
-    """The options, and a description of the error in them; empty if there is none."""
-    options = JobOptions(*given)
-    return options, _problem(options)
-
-
-def _problem(options: JobOptions) -> str:
-    """The error in the options of a task, for a message in which it follows the name; empty if there is none."""
-    for option, (is_valid, expected) in _RANGES.items():
-        if not is_valid(value := getattr(options, option)):
-            return f": {option} is {value!r:.80}, but must be {expected}"
-    if options.at_most_once and options.retries:
-        return f" has at_most_once, which allows one attempt, and retries={options.retries}; choose one"
-    return ""

@@ -10,12 +10,14 @@ from dataclasses import astuple, replace
 from enum import IntEnum
 from typing import Any, Protocol, Unpack
 
+from meshflow.config.durations import Duration
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.fingerprints.reach import Reach
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
-from meshflow.models.job_options import JobOption, JobOptions, validate_options, validate_resumes
+from meshflow.models.job_options import JobOption, JobOptions, validate_options
+from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
@@ -116,6 +118,8 @@ class BaseTask:
     _job_resumes = 0
     _job_needs = ""
     _job_environment = ""
+    _job_env: Mapping[str, str] = {}
+    """The option `env` of a function."""
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
@@ -133,9 +137,9 @@ class BaseTask:
         force_run: bool = False,
         propagate_skip: bool = True,
         retries: int = 0,
-        retry_delay: float = 0.0,
+        retry_delay: Duration = 0.0,
         backoff: float = 1.0,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         priority: int = 0,
         at_most_once: bool = False,
         cache: bool = False,
@@ -155,9 +159,9 @@ class BaseTask:
             force_run: run even if every parent was skipped or has selected other successors.
             propagate_skip: False: if this task is skipped, its successors still run.
             retries: how often a failed or lost attempt is repeated, in addition to the first one.
-            retry_delay: seconds before the first repetition.
+            retry_delay: the time before the first repetition: seconds, a timedelta, or a text such as "30s".
             backoff: each further delay is longer by this factor; at least 1.
-            timeout: seconds after which an attempt is ended and fails; None: no limit.
+            timeout: the time after which an attempt is ended and fails; None: no limit.
             priority: tasks with a larger number start first; for equal numbers, runs share the slots.
             at_most_once: never start a second attempt: if the node is lost, the task fails.
             cache: if a task with the same code has already run with the same inputs, use its result and do not run.
@@ -171,28 +175,34 @@ class BaseTask:
         Raises:
             UsageError: an option is out of its range.
         """
-        # In a row and not in loops: there may be a hundred thousand tasks.
-        if not isinstance(name, str) or not name:
-            raise _option_error(name, "name", name, "a text that is not empty")
-        if not isinstance(queue, str) or not queue:
-            raise _option_error(name, "queue", queue, "a text that is not empty")
-        if callback_init is not None:
-            self._callback_init = _callback(name, "callback_init", callback_init)
-        if callback_finally is not None:
-            self._callback_finally = _callback(name, "callback_finally", callback_finally)
+        if not isinstance(name, str) or not name:  # Only what is given is read: there may be 100,000 tasks.
+            raise UsageError(f"task {name!r}: name is {name!r:.80}, but must be a text that is not empty")
+        if queue != "task" or callback_init is not None or callback_finally is not None:
+            self._set_callbacks(name, queue=queue, callback_init=callback_init, callback_finally=callback_finally)
+        needs = named_options(For.TASKS, {"timeout": timeout, **resources}) if resources else {}
+        timeout = needs.pop("timeout", timeout)
         if force_run or skip_failed or not propagate_skip:
             self._set_skipping(force_run=force_run, propagate_skip=propagate_skip, skip_failed=skip_failed)
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
         if resumes != 0:
-            self._job_resumes = validate_resumes(name, resumes, at_most_once=at_most_once)
-        if resources:
-            self._set_job_needs(name, timeout, resources)
+            self._set_resumes(name, resumes=resumes, at_most_once=bool(at_most_once))
+        if needs:
+            self._set_job_needs(name, needs)
         if always:
             self.run_always()
         self._name = name
         self._queue = queue
+
+    def _set_callbacks(self, name: str, **given: object) -> None:
+        for option, value in read_options(f"task {name!r}", given).items():
+            if value is not None and option != "queue":
+                setattr(self, f"_{option}", value)
+
+    def _set_resumes(self, name: str, **given: object) -> None:
+        """It is not among the `JobOptions`, whose fields are fixed by the pickles in stores."""
+        self._job_resumes = read_options(f"task {name!r}", given)["resumes"]
 
     def _set_skipping(self, *, force_run: bool, propagate_skip: bool, skip_failed: bool) -> None:
         if force_run:
@@ -202,8 +212,8 @@ class BaseTask:
         if skip_failed:
             self._skips_failed = True
 
-    def _set_job_needs(self, name: str, timeout: float | None, options: NeedOptions) -> None:
-        text, functions = split_needs(f"task {name!r}", timeout, options)
+    def _set_job_needs(self, name: str, options: Mapping[str, Any]) -> None:
+        text, functions = split_needs(f"task {name!r}", self._job_options.timeout, options)
         if text:
             self._job_needs = needs_text(text)
         if environment := environment_name(f"task {name!r}", options.get("environment")):
@@ -487,8 +497,8 @@ class BaseTask:
 
     def _attempt(self, arguments: _CallbackArguments) -> tuple[Action | None, BaseException | None]:
         try:
-            if self.flow_env:
-                os.environ.update(self.flow_env)  # The process takes them back after the task.
+            if self.flow_env or self._job_env:
+                os.environ.update({**self.flow_env, **self._job_env})  # The process takes them back after the task.
             if self._callback_init is not None:
                 self._callback_init(*arguments)
             action = self.run(*arguments)
@@ -541,13 +551,3 @@ def _status(raised: BaseException | None) -> TaskStatus:
             return TaskStatus.Aborted
         case _:
             return TaskStatus.Error
-
-
-def _callback(task: str, option: str, value: Any) -> Any:
-    if not callable(value):
-        raise _option_error(task, option, value, "callable")
-    return value
-
-
-def _option_error(task: object, option: str, value: object, expected: str) -> UsageError:
-    return UsageError(f"task {task!r}: {option} is {value!r:.80}, but must be {expected}")

@@ -23,8 +23,9 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations, byte_code
 from meshflow.models.dag import Dag
-from meshflow.models.job_needs import NeedOptions, OfWorkflow, environment_name
+from meshflow.models.job_needs import OfWorkflow
 from meshflow.models.named_fields import resolve_field_types
+from meshflow.models.option_table import For, named_options, names_for, read_options
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.return_task import as_one_result
 from meshflow.models.task import BaseTask
@@ -34,9 +35,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _KEYWORD_KINDS = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-
-_FILE_DEFAULTS = ("volume", "copy_inputs")
-"""The options of steps that a workflow may set for all of them, besides those of every task."""
 
 
 class WorkflowFunction(Generic[P]):
@@ -170,15 +168,10 @@ def workflow(
 
 def _checked_defaults(name: str, defaults: Mapping[str, Any]) -> Mapping[str, Any]:
     """Errors in them are reported here, and not at each submission."""
-    own = [each.name for each in inspect.signature(BaseTask).parameters.values() if each.kind is each.KEYWORD_ONLY]
-    known = dict.fromkeys([*own, *NeedOptions.__annotations__, *_FILE_DEFAULTS])
-    for option in defaults:
-        if option not in known:
-            raise TypeError(f"workflows have no option {option!r}; there are name, warm, {', '.join(known)}")
-    BaseTask(name, **{option: value for option, value in defaults.items() if option not in _FILE_DEFAULTS})
-    if environment := environment_name(name, defaults.get("environment")):
-        return {**defaults, "environment": OfWorkflow(environment)}
-    return defaults
+    named = named_options(For.WORKFLOWS, defaults)
+    environment = read_options(f"workflow {name!r}", named).get("environment")
+    BaseTask(name, **{option: value for option, value in named.items() if option in names_for(For.TASKS)})
+    return {**named, "environment": OfWorkflow(environment)} if environment else named
 
 
 def _referenced_values(function: Any) -> Iterator[Any]:

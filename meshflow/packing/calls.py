@@ -16,18 +16,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
-from types import TracebackType
+from types import CoroutineType, TracebackType
 from typing import Any
 
+from meshflow.core.caller.call_batches import Repeats
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.interpreter import misfit, python_version
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
+from meshflow.models.coroutines import completed
+from meshflow.models.option_table import FORMER_NAMES, For, names_for, refusal
 from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
 from meshflow.packing.references import ChainedArguments, dump_references
 from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.buffers import BorrowedValue, MovingFile
+from meshflow.pickling.error_copies import USER_ERRORS, pickle_error, unpickle_error
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.sources import importer, notebook
@@ -49,9 +53,6 @@ Data = bytes | MemoryFile | BorrowedValue
 """The arguments of a call, pickled."""
 _VALUE_TYPES = (bytes, MemoryFile, BorrowedValue, buffers.OutOfBandPickle)
 """The types of a result that is not an error."""
-_USER_ERRORS = (Exception, SystemExit, KeyboardInterrupt)
-"""The exceptions of the user's code that are ignored if they cannot be reported. Exceptions that end the process are
-not among them."""
 MAX_S = 0.02
 """When the calls of a batch have taken this long, other processes get the rest of it: the batch was expected to take
 only a part of this time."""
@@ -118,13 +119,11 @@ def dump_function(
     added to `generators`.
 
     Raises:
-        TypeError: it cannot be called, or only within an event loop.
+        TypeError: it cannot be called.
         PickleFailed: it, or something that it uses, cannot be pickled.
     """
     if not callable(function):
         raise TypeError(f"{function!r:.80} cannot be called; give a function, and its arguments behind it")
-    if inspect.iscoroutinefunction(function):
-        raise TypeError(f"{function!r:.80} is async; give a function that runs it by asyncio.run")
     if pickler.is_by_reference(function):
         return _dump_reference(function.__module__, function.__qualname__, trailer)
     return _dump_code(function, trailer, generators)
@@ -198,6 +197,24 @@ def call_in_folder(folder: str, function: Callable[..., object], /, *arguments: 
     except OSError:
         raise UsageError(f"the call has here=True, but host {_HOST} has no folder {folder}") from None
     return function(*arguments, **keywords)
+
+
+def accepts(function: Callable[..., object], keyword: str) -> bool:
+    """Whether a function takes this keyword, or does not tell."""
+    try:
+        inspect.signature(function, follow_wrapped=False).bind_partial(**{keyword: None})
+    except (TypeError, ValueError) as problem:
+        return isinstance(problem, ValueError) or not callable(function)
+    return True
+
+
+def check_keywords(function: Callable[..., object], keywords: Iterable[str], where: For) -> None:
+    """Raises TypeError: the function of a map does not take one of these, which may be meant as an option."""
+    for word in keywords:
+        if not accepts(function, word):
+            is_option = FORMER_NAMES.get(word, word) in names_for(where)
+            advice = f"for the option, write client.options({word}=...).map(...)" if is_option else refusal(where, word)
+            raise TypeError(f"the function takes no keyword {word!r}; {advice}")
 
 
 def dump_arguments(
@@ -372,12 +389,21 @@ def buffered_results(progress: Progress, count: int) -> list[Any]:
     return results
 
 
-def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list[Any]:
+def flat_results(function: Callable[..., object], packed: bytes, repeats: Repeats | None = None) -> bytes | list[Any]:
     """The results of calls that were packed by `pack_flat`, for `unpack_flat`: packed in the same way, or as a list if
     they are too large for one blob. Raises Terminated, or OSError if there is no memory for them."""
+
+    def call(data: Data, dump: Callable[[object, object, bool], Result]) -> Result:
+        result, failure_count = _call(function, data, dump), 0
+        while type(result) is list and repeats and failure_count < repeats.count:
+            failure_count += 1
+            time.sleep(repeats.delay_s(failure_count))
+            result = _call(function, data, dump)
+        return result
+
     *first, last = unpack_flat(packed)
     # No further call can change the last result, so it need not be copied here.
-    results: list[Any] = [*(_call(function, data) for data in first), _call(function, last, _dump_last)]
+    results: list[Any] = [*(call(data, buffers.dump_result) for data in first), call(last, _dump_last)]
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
         return pack_flat(results)
     return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results]
@@ -395,6 +421,8 @@ def _call(
     try:
         arguments, keywords = data.load() if isinstance(data, ChainedArguments) else buffers.load(data)
         returned = function(*arguments, **keywords) if keywords else function(*arguments)
+        if type(returned) is CoroutineType:  # This saves short calls a call.
+            returned = completed(returned)
         try:
             result = dump(returned, data, True)
         except ValueRefused as refused:
@@ -418,14 +446,14 @@ def _dump_error(exc: BaseException, mark: str = "") -> _Error:
     with the user's code."""
     place = misfit.place()
     if place:
-        with suppress(*_USER_ERRORS):  # The error may be a frozen dataclass.
+        with suppress(*USER_ERRORS):  # The error may be a frozen dataclass.
             exc.add_note(place)
     where = f"on node {misfit.node_name!r}\n" if misfit.node_name and not place else ""
     trace = exc.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         trace = trace.tb_next
     error: _Error = [
-        _pickle_error(exc),
+        pickle_error(exc),
         _escape_surrogates(mark + _summary(exc)),
         _escape_surrogates(where + _format_traceback(exc, trace)),
     ]
@@ -433,26 +461,17 @@ def _dump_error(exc: BaseException, mark: str = "") -> _Error:
     return error
 
 
-def _pickle_error(exc: BaseException) -> bytes:
-    try:
-        data = pickler.dumps(exc)
-        pickler.loads(data)  # Errors that need more arguments than they store fail only here.
-    except _USER_ERRORS:  # By the user's __reduce__ and __init__.
-        return b""
-    return data
-
-
 def _summary(exc: BaseException) -> str:
     try:
         return f"{type(exc).__name__}: {exc}"
-    except _USER_ERRORS as broken:  # By the user's __str__.
+    except USER_ERRORS as broken:  # By the user's __str__.
         return f"{type(exc).__name__} (its text cannot be shown: {type(broken).__name__})"
 
 
 def _format_traceback(exc: BaseException, trace: TracebackType | None) -> str:
     try:
         return "".join(traceback.format_exception(type(exc), exc, trace))
-    except _USER_ERRORS:  # By attributes of the user's class.
+    except USER_ERRORS:  # By attributes of the user's class.
         return f"{_summary(exc)}\n"
 
 
@@ -462,14 +481,12 @@ def _escape_surrogates(text: str) -> str:
 
 
 def _load_error(data: bytes, message: str, text: str) -> BaseException:
-    error: BaseException = RemoteError(message)
-    if data:
-        try:
-            loaded = pickler.loads(data)
-        except BaseException:  # An object that it needs is missing here, or raises any exception.
-            loaded = None
-        if isinstance(loaded, BaseException):
-            error = loaded
+    error = unpickle_error(data)
+    return with_remote_traceback(RemoteError(message) if error is None else error, text)
+
+
+def with_remote_traceback(error: BaseException, text: str) -> BaseException:
+    """The error, with its traceback from another process as its cause."""
     cause = RemoteTraceback(notebook.with_cell_names(_FRAME_WITHOUT_CODE.sub(_add_source_line, text)))
     BaseException.__setattr__(error, "__cause__", cause)  # The error may be a frozen dataclass.
     BaseException.__setattr__(error, "__traceback__", notebook.frames_of(text))

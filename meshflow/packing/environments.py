@@ -10,7 +10,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from meshflow.models.job_needs import HERE, NODE, OfWorkflow, environment_name
+from meshflow.models.job_needs import OfWorkflow, environment_name
+from meshflow.models.option_table import HERE, NODE
 from meshflow.models.task import BaseTask
 from meshflow.protocol.environment import Environment
 from meshflow.protocol.profile import Profile

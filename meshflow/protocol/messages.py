@@ -219,6 +219,8 @@ class Finished(Struct, tag=40):
     """Whether it has failed because this node lacks its packages or its environment, so that another may run it."""
     length: int = 0
     """That of the list that it has returned, for pools; 0: unknown."""
+    error: bytes = b""
+    """What it has raised, pickled for the program that waits for the run; empty: this is not known."""
 
 
 class Completed(Struct, tag=49):

@@ -231,6 +231,8 @@ class TaskEnded(Struct, tag=62):
     """With `retry`: whether it counts towards the `resumes` of its task, and not as a loss."""
     is_excused: bool = False
     """With `retry`: the task is not to blame, so this counts neither among its retries nor among its losses."""
+    error: bytes = b""
+    """As in `Finished`, without `retry`."""
 
 
 class PackStarted(Struct, tag=74):

@@ -1,16 +1,18 @@
 """Many calls of one function as a dag, for `Client.map_durable`.
 
 Each task makes some of the calls one after the other, and returns all results. If a call raises an error, this is a
-result like any other. So a task fails only if its process dies, and then all its calls are made again.
+result like any other, after its retries within the task. So a task fails only if its process dies or its time is over,
+and then all its calls are made again.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
-from meshflow.errors import UsageError
+from meshflow.core.caller.call_batches import Repeats
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.option_table import read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
@@ -30,16 +32,29 @@ _MAX_BYTES = 256 * 1024
 """The maximum size of the arguments in a task with more than one call."""
 
 
+_DEATHS = 2
+"""The default for the retries of a task."""
+
+
 class CallsTask(BaseTask):
     """Calls one function several times."""
 
+    _repeats_errors = False
+
     def __init__(
-        self, name: str, function: Callable[..., object], calls: bytes, **options: Unpack[TaskOptions]
+        self,
+        name: str,
+        function: Callable[..., object],
+        calls: bytes,
+        repeats_errors: bool = False,
+        **options: Unpack[TaskOptions],
     ) -> None:
         """`calls` are the arguments of all calls, as packed by `calls.pack_flat`."""
         super().__init__(name, **options)
         self._function = function
         self._calls = calls
+        if repeats_errors:
+            self._repeats_errors = True
 
     def run(
         self,
@@ -50,13 +65,15 @@ class CallsTask(BaseTask):
         **kwargs: object,
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
-        return Action.of(flat_results(self._function, self._calls))
+        repeats = Repeats(self.retries, self.retry_delay, self.backoff) if self._repeats_errors else None
+        return Action.of(flat_results(self._function, self._calls, repeats))
 
 
 def calls_dag(
     function: Callable[..., object],
     rows: Iterable[tuple[Any, ...]],
     calls_per_task: int | None = None,
+    keywords: Mapping[str, object] | None = None,
     **options: Unpack[TaskOptions],
 ) -> Dag:
     """A dag whose tasks call the function with each row of arguments, in order. The name of each task contains the
@@ -64,18 +81,21 @@ def calls_dag(
 
     Raises:
         PickleFailed: an argument cannot be pickled.
-        UsageError: `calls_per_task` is not positive.
+        UsageError: an option is out of its range.
     """
-    calls = [dump_arguments(row, uses=[]) for row in rows]
-    if calls_per_task is not None and calls_per_task < 1:
-        raise UsageError(f"calls_per_task is {calls_per_task}; a task makes 1 call or more")
-    max_calls = calls_per_task or min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
+    values = read_options("map_durable", {**options, "calls_per_task": calls_per_task})
+    options.setdefault("retries", 0 if values.get("at_most_once") else _DEATHS)
+    calls = [dump_arguments(row, keywords, uses=[]) for row in rows]
+    usual_count = 1 if values.get("timeout") else min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
+    max_calls = values["calls_per_task"] or usual_count
     tasks: list[BaseTask] = []
     first = 0
     while first < len(calls):
         count = _count(calls[first : first + max_calls])
         name = f"{first}-{first + count - 1}"
-        tasks.append(CallsTask(name, function, pack_flat(calls[first : first + count]), **options))
+        tasks.append(
+            CallsTask(name, function, pack_flat(calls[first : first + count]), bool(values.get("retries")), **options)
+        )
         first += count
     dag = Dag(DAG_NAME)
     dag.define(dict.fromkeys(tasks), validate=False)

@@ -17,13 +17,13 @@ from typing import Any, Unpack
 from meshflow.errors import AbortWorkflow, StopTask, UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.action import Action
+from meshflow.models.coroutines import completed
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.signatures import completed
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_result import StepFailed, StepResult

@@ -7,6 +7,7 @@ from typing import Any, Unpack
 
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_options import TaskVariables
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
@@ -39,6 +40,12 @@ class FunctionStep(Step):
     def __init__(self, name: str, function: Callable[..., object], **options: Unpack[StepOptions]) -> None:
         super().__init__(name, **options)
         self._function = function
+
+    def _set_env(self, env: dict[str, str]) -> None:
+        super()._set_env(env)
+        vars(self).pop("_job_env", None)
+        if env:
+            self._job_env = TaskVariables(env)
 
     @property
     def result_names(self) -> tuple[str, ...]:

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overl
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_options import TaskVariables
+from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
@@ -27,7 +29,7 @@ from meshflow.pickling import random_streams
 from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
 from meshflow.tasks.mapping import MAX_ROWS as MAX_ROWS
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.options import StepOptions, TaskOptions, task_options, unknown_option
+from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
 from meshflow.tasks.signatures import (
     action_of,
     bind_call,
@@ -63,6 +65,7 @@ class DecoratedTask(WiredTask):
         arguments: Sequence[object],
         keywords: Mapping[str, object],
         parents: Sequence[str],
+        env: Mapping[str, object] | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """In `arguments` and `keywords`, a `ValueOf` is the placeholder for the result of one of the `parents`. The
@@ -74,6 +77,8 @@ class DecoratedTask(WiredTask):
         self._arguments = tuple(arguments)
         self._keywords = dict(keywords)
         self._parents = tuple(parents)
+        if env:
+            self._job_env = TaskVariables({name: str(env[name]) for name in sorted(env)})
 
     @property
     def returns_result(self) -> bool:
@@ -131,12 +136,13 @@ class MappedTask(Mappable, DecoratedTask):
         keywords: Mapping[str, object],
         parents: Sequence[str],
         splits: Sequence[str],
+        env: Mapping[str, object] | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """In `arguments`, a `Cell` is the placeholder for a part of the row. In `lists`, `arguments` and `keywords`, a
         `ValueOf` is the placeholder for the result of one of the `parents`. The parents in `splits` are only used in
         `lists`."""
-        super().__init__(name, function, arguments, keywords, parents, **options)
+        super().__init__(name, function, arguments, keywords, parents, env, **options)
         self._lists = tuple(lists)
         self._splits = tuple(splits)
         self._row = ()
@@ -165,15 +171,14 @@ class TaskFunction(Generic[T]):
     _step: "FunctionStep | None" = None
     """The step that it is if it has files."""
 
-    def __init__(self, function: Callable[..., T], name: str | None = None, **options: Unpack[StepOptions]) -> None:
+    def __init__(self, function: Callable[..., T], name: str | None = None, **options: Unpack[ChangedOptions]) -> None:
         """`name` is the name of the tasks; None: the name of the function. The options are those of `Step`.
 
         Raises:
             TypeError: there is no such option.
             UsageError: it cannot be called or has `yield`, or an option is out of its range.
         """
-        for option in [option for option in options if option not in StepOptions.__optional_keys__]:
-            raise unknown_option("tasks", option)
+        named = named_options(For.STEPS, options)
         if not callable(function) or isinstance(function, TaskFunction | BaseTask | WorkflowFunction):
             raise UsageError(f"@task is for functions, not for {function!r:.80}; options are keywords: @task(name=...)")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -182,17 +187,17 @@ class TaskFunction(Generic[T]):
         functools.update_wrapper(self, function, updated=("__dict__",) * isinstance(function, FunctionType))
         self.name = _name_of(function) if name is None else name
         self.function = function
-        self._options = options
+        self._options = named
+        read_options(f"task {self.name!r}", {"env": named.get("env")})
         if options.get("inputs") or options.get("outputs") or options.get("log"):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
-            self._step = FunctionStep(self.name, function, **options)
-        BaseTask(self.name, **task_options(options))  # Errors in the options are reported here, and not at each call.
+            self._step = FunctionStep(self.name, function, **named)
+        BaseTask(self.name, **task_options(named))  # Errors in the options are reported here, and not at each call.
 
-    def options(self, *, name: str | None = None, **changes: Unpack[StepOptions]) -> "TaskFunction[T]":
+    def options(self, *, name: str | None = None, **changes: Unpack[ChangedOptions]) -> "TaskFunction[T]":
         """The same function with other options: `fit.options(queue="gpu")(data)`."""
-        options = self._options.copy()
-        options.update(changes)
+        options = self._options | named_options(For.STEPS, changes)
         return TaskFunction(self.function, self.name if name is None else name, **options)
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Handle[T]:
@@ -245,8 +250,9 @@ class TaskFunction(Generic[T]):
             hint = f"; write {self.name}{_SPELLINGS[name]}" if name in _SPELLINGS else ""
             raise AttributeError(f"a task has no attribute {name!r}{hint}")
 
-    def _task_options(self, wiring: Wiring) -> TaskOptions:
-        return task_options({**wiring.defaults, **self._options})
+    def _task_options(self, wiring: Wiring) -> dict[str, Any]:
+        options = with_defaults(wiring.defaults, self._options)
+        return {**task_options(options), "env": options.get("env")}
 
     def _record_call(self) -> Wiring:
         """The wiring of the running workflow function, which has noted the globals of this call."""
@@ -281,11 +287,11 @@ def task(function: Callable[..., T], /) -> TaskFunction[T]: ...
 
 @overload
 def task(
-    *, name: str | None = None, **options: Unpack[StepOptions]
+    *, name: str | None = None, **options: Unpack[ChangedOptions]
 ) -> Callable[[Callable[..., T]], TaskFunction[T]]: ...
 
 
-def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[StepOptions]) -> Any:
+def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[ChangedOptions]) -> Any:
     """Make a task from each call of a function in a workflow function: `@task`, or `@task(retries=2, queue="gpu")`.
 
     The options are those of `Step`. `name` is the name of the tasks; by default it is the name of the function.

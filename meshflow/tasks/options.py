@@ -1,11 +1,13 @@
-"""The types of the options of tasks."""
+"""The options of tasks for type checkers. Their rules are in `models/option_table.py`."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, TypeVar, cast
 
+from meshflow.config.durations import Duration
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions
+from meshflow.models.option_table import For, names_for
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import FinallyCallback, InitCallback
 from meshflow.models.task_context import TaskContext
@@ -29,9 +31,9 @@ class TaskOptions(NeedOptions, total=False):
     force_run: bool
     propagate_skip: bool
     retries: int
-    retry_delay: float
+    retry_delay: Duration
     backoff: float
-    timeout: float | None
+    timeout: Duration | None
     priority: int
     at_most_once: bool
     cache: bool
@@ -51,14 +53,20 @@ class StepOptions(TaskOptions, total=False):
     copy_inputs: bool
 
 
-def unknown_option(of: str, option: str) -> TypeError:
-    """The error for an option that is not among `StepOptions`."""
-    if option == "after":
-        return TypeError("`after` belongs in the call: report(result, after=save(result))")
-    known = sorted(StepOptions.__annotations__, key=lambda name: name in NeedOptions.__annotations__)
-    return TypeError(f"{of} have no option {option!r}; there are name, {', '.join(known)}")
+class ChangedOptions(StepOptions, total=False):
+    """The same with `env`, which the classes of steps have as a parameter of their own."""
+
+    env: Mapping[str, str | int] | None
+
+
+def with_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a task in a workflow with these defaults. Variables add up."""
+    options = {**defaults, **own}
+    if defaults.get("env"):
+        options["env"] = {**defaults["env"], **(own.get("env") or {})}
+    return options
 
 
 def task_options(options: Mapping[str, object]) -> TaskOptions:
     """Those of the options that every task has."""
-    return cast(TaskOptions, {name: value for name, value in options.items() if name in TaskOptions.__optional_keys__})
+    return cast(TaskOptions, {name: value for name, value in options.items() if name in names_for(For.TASKS)})

@@ -5,13 +5,14 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from types import CodeType, CoroutineType, FunctionType
+from types import CodeType, FunctionType
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from meshflow.errors import TaskReturnActionInvalid, UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.action import Action
+from meshflow.models.coroutines import completed
 from meshflow.models.task_data import RETURNED
 
 T = TypeVar("T")
@@ -24,15 +25,6 @@ _OTHERS_AFTER = frozenset({"wait_for", "depends_on", "upstream"})
 
 _UNKNOWN = inspect.signature(lambda *values, **named: None)
 """The signature of compiled functions that do not tell theirs."""
-
-
-def completed(value: object) -> object:
-    """The value itself; or if an `async` function has returned it, its result in a new event loop."""
-    if type(value) is not CoroutineType:
-        return value
-    import asyncio  # Few tasks need it.
-
-    return asyncio.run(value)
 
 
 def action_of(task: str, value: object) -> Action:

@@ -20,6 +20,7 @@ from meshflow.models import job_needs
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.option_table import For, named_options, names_for, read_options
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import Cell, Handle, ValueOf, current_wiring
@@ -27,7 +28,7 @@ from meshflow.moved import former_names
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName, parse_name, parse_names
-from meshflow.tasks.options import StepOptions, TaskOptions, task_options, unknown_option
+from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
 from meshflow.tasks.step_log import Log, writing_log
@@ -48,10 +49,13 @@ _NOT_FINGERPRINTED = (
 )
 
 _NOT_IN_RECEIPTS = (
-    *("_volume", "_lists", "declared_inputs", "_own_env", "flow_env", "_commands", "_workflow_values"),
+    *("_volume", "_lists", "declared_inputs", "_own_env", "_job_env", "flow_env", "_commands", "_workflow_values"),
     *("_cpus", "_memory_bytes", "_time_limit_s", "_runtime"),
 )
 """Where it runs and with which limits, and what `receipt_values` has."""
+
+
+_OWN_OPTIONS = [name for name in names_for(For.STEPS) if name not in names_for(For.TASKS)]
 
 
 def value_label(name: str) -> str:
@@ -122,18 +126,24 @@ class Step(CallableStep):
         Raises:
             UsageError: the executor is of another kind, a file name is invalid, or an option is out of its range.
         """
-        self._set_task_options(name, options)
+        named = named_options(For.STEPS, options)
+        self._set_task_options(name, task_options(named))
         self._executor = None if executor is None else self._validate_executor(executor)
-        self._own_env = {key: str(value) for key, value in (env or {}).items()}
-        self._set_file_options(inputs=inputs, outputs=outputs, log=log, volume=volume, copy_inputs=copy_inputs)
+        self._own_env: dict[str, str] = {}
+        files = {"inputs": inputs, "outputs": outputs, "log": log, "volume": volume, "copy_inputs": copy_inputs}
+        self._set_own_options({"env": env or None, **files, **named})
 
     def _set_task_options(self, name: str, options: TaskOptions) -> None:
         super().__init__(name, **options)
         if options:
             self._given = options
 
-    def _set_file_options(self, **options: Any) -> None:
-        """Set those that are given. Attributes with their defaults stay out of the pickle and the fingerprint."""
+    def _set_own_options(self, given: Mapping[str, Any]) -> None:
+        """Set those that other tasks lack. Attributes with their defaults stay out of the pickle and the
+        fingerprint."""
+        options = read_options(f"task {self.name!r}", {name: given[name] for name in _OWN_OPTIONS if name in given})
+        if "env" in options:
+            self._set_env(options["env"] or {})
         if "inputs" in options and (options["inputs"] or self._inputs):
             self._inputs = parse_names(options["inputs"])
             self.declared_inputs = tuple(name.text for name in self._inputs)
@@ -141,43 +151,42 @@ class Step(CallableStep):
             self._outputs = parse_names(options["outputs"], are_written=True)
         if "log" in options and (options["log"] is not None or self._log):
             self._log = None if options["log"] is None else Log(parse_name(options["log"], is_written=True))
-        if (volume := options.get("volume")) is not None:
-            if not isinstance(volume, Volume):
-                raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
-            self._volume = volume
-        if (copy_inputs := options.get("copy_inputs")) is not None:
-            if not isinstance(copy_inputs, bool):
-                raise UsageError(f"task {self.name!r}: copy_inputs is {copy_inputs!r:.80}, but must be True or False")
-            self._copy_inputs = copy_inputs
+        if not isinstance(volume := options.get("volume"), Volume | None):
+            raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
+        for name, value in options.items():
+            if value is not None and name not in ("env", "inputs", "outputs", "log"):
+                setattr(self, f"_{name}", value)
         if twice := {*self._inputs.labels} & {*self._outputs.labels}:
             raise UsageError(f"task {self.name!r} has an input and an output named {min(twice)!r}; rename one")
         if self._log and (is_tree(log := self._log.name.text) or log in (each.text for each in self._outputs)):
             raise UsageError(f"the log {log!r} of task {self.name!r} must be a file that is none of its outputs")
 
-    def options(self, *, name: str | None = None, **changes: Unpack[StepOptions]) -> Self:
+    def _set_env(self, env: dict[str, str]) -> None:
+        self._own_env = env
+
+    def options(self, *, name: str | None = None, **changes: Unpack[ChangedOptions]) -> Self:
         """A copy with other options: `fit.options(queue="gpu").map(rows)`. This step does not change.
 
         Raises:
             TypeError: there is no such option.
             UsageError: an option is out of its range.
         """
-        return self._changed(self.name if name is None else name, changes)
+        return self._changed(self.name if name is None else name, named_options(For.STEPS, changes))
 
     def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
-        for option in changes.keys() - StepOptions.__optional_keys__:
-            raise unknown_option("steps", option)
         step = copy(self)
         for attribute in vars(BaseTask(name, **self._given)):
             delattr(step, attribute)
         step._set_task_options(name, self._given | task_options(changes))
-        step._set_file_options(**changes)
+        step._set_own_options(changes)
         step._refuse_own_folder()
         return step
 
     def _with_defaults(self, defaults: Mapping[str, Any]) -> Self:
         """A copy with those defaults of a workflow for which it has no options of its own."""
-        given = {*self._given, *(name for name in ("volume", "copy_inputs") if f"_{name}" in vars(self))}
-        return self._changed(self.name, {name: value for name, value in defaults.items() if name not in given})
+        given = {*self._given, *(name for name in _OWN_OPTIONS if f"_{name}" in vars(self))}
+        options = with_defaults(defaults, {"env": self._own_env})
+        return self._changed(self.name, {name: options[name] for name in defaults if name not in given})
 
     def __call__(self, /, *rows: Any, **values: Any) -> Handle[Any]:
         """Create a task for this step, in the dag of the running workflow function. Its result is its row.

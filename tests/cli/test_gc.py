@@ -111,8 +111,8 @@ def test_sizes_are_formatted_with_units(size_bytes: int, text: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["--older-than", "30"], "is not a duration"),
-        (["--older-than", "soon"], "30d, 12h"),
+        (["--older-than", "30"], "with its unit"),
+        (["--older-than", "soon"], "must be a duration such as"),
         (["--keep", "-1"], "--keep"),
         (["--keep", "1", "--state", "completed,runing"], "no run ends as 'runing'"),
         (["--keep", "1", "--state", "running"], "no run ends as 'running'"),

@@ -19,9 +19,9 @@ def up(tmp_path: Path, line: str, **variables: str) -> Result:
     ("line", "text"),
     [
         ("--slurm 2", "--time 8h"),
-        ("--slurm 2 --time 8", "such as 30d, 12h"),
-        ("--slurm 2 --time 8:00", "such as 30d, 12h"),
-        ("--slurm 2 --time 0:00:00", "such as 30d, 12h"),
+        ("--slurm 2 --time 8", "with its unit"),
+        ("--slurm 2 --time 8:00", "with its unit"),
+        ("--slurm 2 --time 0:00:00", "--time must be from"),
         ("--slurm 2 --time 1s", "--time must be from 10s"),
         ("--slurm 0 --time 8h", "range"),
         ("--time 8h -- -p short", "are for batch jobs"),

@@ -203,9 +203,9 @@ def test_submit_at_sets_run_start_time(run: Run, mesh: FakeMesh) -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--in", "10"], "'10' is not a duration; expected a number and a unit"),
+        (["--in", "8:00"], "--in is '8:00', but must be a duration such as"),
         (["--in", "99999999999d"], "99999999999d is more than a hundred years"),
-        (["--at", "18:00"], "'18:00' is not a point in time; expected a date and a time"),
+        (["--at", "25:00"], "--at is '25:00', but must be a point in time such as"),
         (["--at", "2026-01-01T00:00"], "2026-01-01T00:00:00 has passed"),
         (["--at", "9999-12-31T23:59-01:00"], "is more than a hundred years away"),
         (["--in", "10m", "--at", "2100-01-01T00:00"], "give --in or --at, not both"),

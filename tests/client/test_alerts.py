@@ -109,7 +109,7 @@ def test_failing_alert_callback_is_logged(mesh: FakeMesh, client: Client, caplog
         (("failed", "echo"), {}, "a str cannot be called; name what it is: command="),
         (("failed", asyncio.sleep), {}, "use AsyncClient.on"),
         (("waiting", print), {}, "'longer_than' must say how long"),
-        (("waiting", print), {"longer_than": "soon"}, "'longer_than' is 'soon'; expected seconds"),
+        (("waiting", print), {"longer_than": "soon"}, "longer_than is 'soon', but must be a duration"),
         (("failed",), {"webhook": "file:///tmp/x"}, "'webhook' is no address"),
         (("failed",), {"command": ["echo"]}, "'command' is a list; expected a text"),
         (("failed",), {"mail": "me@lab.example"}, "no option 'mail'"),

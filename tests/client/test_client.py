@@ -383,8 +383,8 @@ def test_the_document_of_a_run_can_be_read(mesh: FakeMesh, client: Client, scrip
 
 @pytest.mark.parametrize("options", [{"queue": 5}, {"queue": ""}, {"priority": "high"}, {"timeout_s": 0}])
 def test_invalid_call_options_are_rejected(options: dict[str, Any]) -> None:
-    with pytest.raises(UsageError, match=f"^{next(iter(options))} must be "):
-        CallOptions(**options)
+    with pytest.raises(UsageError, match=r"^the call: (queue|priority|timeout) is .*, but must be "):
+        CallOptions().changed(options)
 
 
 def test_pickling_function_that_captures_client_raises_with_hint(client: Client) -> None:

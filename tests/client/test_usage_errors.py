@@ -51,10 +51,10 @@ def start_local(**options: Any) -> None:
         (lambda client: client.submit(counting, {"too": 5}), "'counting' has no parameter 'too'; did you mean 'to'"),
         (lambda client: client.submit(texts), "'first' returns cannot be put into a text"),
         (lambda client: client.map(counting, [1, 2]), "'counting' is a workflow"),
-        (lambda _: meshflow.task(retry=3)(first.function), "tasks have no option 'retry'; there are name, .*queue, "),  # type: ignore[call-overload]
-        (lambda client: client.options(timeout=3), "no option 'timeout'; there are queue, priority, timeout_s"),
-        (lambda client: client.options(timeout_s="3"), "timeout_s must be a number"),
-        (lambda client: client.options(cache="no"), "cache must be True or False"),
+        (lambda _: meshflow.task(retry=3)(first.function), "steps have no option 'retry'; there are queue, retries, "),  # type: ignore[call-overload]
+        (lambda client: client.options(timeuot=3), "no option 'timeuot'; there are queue, retries, .*timeout"),
+        (lambda client: client.options(timeout="3:00"), "timeout is .* but must be a duration"),
+        (lambda client: client.options(cache="no"), "cache is .* must be True or False"),
     ],
 )
 def test_common_mistake_raises_with_hint(client: Client, slip: Callable[[Client], object], told: str) -> None:

@@ -274,7 +274,7 @@ def test_concurrent_tasks_get_separate_workspaces(node: Node) -> None:
         ({"commands": "echo $"}, "no placeholder"),
         ({"memory": "much"}, "memory is 'much'"),
         ({"cpus": 0}, "task 'task': cpus is 0, but must be a number above 0"),
-        ({"time_limit": -1}, "time_limit of task 'task' is -1, but must be above 0"),
+        ({"time_limit": -1}, "task 'task': time_limit is -1, but must be a duration"),
         ({"image": ""}, "the image of task 'task' is ''"),
         ({"executor": Executor("local", "subprocess")}, "cannot run on executor 'local'"),
     ],

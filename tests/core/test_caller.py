@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.core.caller.call_batches import Call, Function
+from meshflow.core.caller.call_batches import Call, Function, Repeats
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.protocol.attempts import Attempt
@@ -200,7 +200,7 @@ def test_call_output_is_forwarded() -> None:
 def test_a_call_whose_process_dies_fails(reason: str, told: str) -> None:
     calling, (call,), attempt = out(b"7")
     calling.report(ANN, failed(attempt, reason, State.CANCELLED))
-    assert calling.pop_ended() == [CallResults((call,), reason=told)]
+    assert calling.pop_ended() == [CallResults((call,), reason=told, node=ANN)]
 
 
 def test_calls_of_batch_whose_process_died_are_retried_individually() -> None:
@@ -263,3 +263,32 @@ def test_open_calls_are_reported_with_their_needs_to_a_node_with_pools() -> None
     calling.add(b"1", b"2", function=replace(GPU, needs="gpus=4"))
     calling.flush(0.5)
     assert [ack.calls for ack in calling.pop(BOB)] == [(OpenCalls(CALLS, GPU.name, GPU.queue, 0, 2, "gpus=4"),)]
+
+
+# --- retries ---
+
+
+def test_a_failed_call_waits_for_its_delay_and_goes_to_another_host() -> None:
+    calling = Calling()
+    calling.caller.set_members([member(ANN, host="a"), member(BOB, host="b")])
+    calling.grant(ANN, 100)
+    (call,) = calling.add(b"1", function=replace(SQUARE, repeats=Repeats(1, 0.01)))
+    (job,) = calling.jobs(ANN)
+    calling.report(ANN, failed(job.attempt))
+    (ended,) = calling.pop_ended()
+    assert calling.caller.retry(ended.node, call, 0.0)
+    assert (calling.caller.deadline(), calling.caller.open_calls()) == (0.01, [call])
+    calling.grant(BOB, 1)
+    assert calling.jobs(BOB) == []
+    calling.flush(0.01)
+    assert (calling.jobs(ANN), len(calling.jobs(BOB))) == ([], 1)
+    assert not calling.caller.retry(BOB, call, 1.0)
+
+
+def test_a_call_can_be_cancelled_during_its_delay() -> None:
+    calling, (call,), attempt = out(b"1", replace(SQUARE, repeats=Repeats(1, 60)))
+    calling.report(ANN, failed(attempt))
+    assert calling.caller.retry(ANN, call, 0.0)
+    calling.caller.cancel([call])
+    calling.flush()
+    assert calling.caller.is_idle

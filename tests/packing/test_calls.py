@@ -110,8 +110,7 @@ sys.stdout.buffer.write(b"--".join([dump_function(area)[1], *(dump_arguments((Sh
     code, three, one = printed.split(b"--")
     (_, result), (_, error) = load_results(Callee(code).run([three, one]))
     assert result == 9
-    assert isinstance(error, RemoteError)
-    assert "TooSmall: 1 is less than 2" in str(error)
+    assert (type(error).__name__, str(error)) == ("TooSmall", "1 is less than 2")
 
 
 @pytest.mark.parametrize(
@@ -271,10 +270,9 @@ def test_the_causes_of_an_error_are_in_the_traceback() -> None:
     ("error", "text"),
     [(Forgetful("this", "that"), "Forgetful: this and that"), (Holding(), "Holding: holds a lock")],
 )
-def test_untransferable_error_becomes_remote_error_with_its_text(error: Exception, text: str) -> None:
+def test_error_that_pickle_cannot_copy_keeps_its_class_and_text(error: Exception, text: str) -> None:
     arrived = raises(error)()
-    assert isinstance(arrived, RemoteError)
-    assert str(arrived) == text
+    assert (type(arrived), str(arrived)) == (type(error), str(error))
     assert text in str(arrived.__cause__)
 
 
@@ -316,7 +314,7 @@ def test_error_with_frozen_attributes_round_trips() -> None:
 def test_error_text_with_surrogates_is_escaped() -> None:
     """As the name of a file that is not in UTF-8."""
     arrived = raises(Forgetful(os.fsdecode(b"caf\xe9"), "more"))()
-    assert str(arrived) == "Forgetful: caf\\udce9 and more"
+    assert "Forgetful: caf\\udce9 and more" in str(arrived.__cause__)
 
 
 @pytest.mark.parametrize(

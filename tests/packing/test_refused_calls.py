@@ -1,6 +1,5 @@
 """What cannot be sent is refused where it is given, by its name and with what to do."""
 
-import asyncio
 import multiprocessing
 import threading
 
@@ -31,11 +30,6 @@ def test_unpicklable_function_error_names_captured_variable() -> None:
 def test_non_callable_is_rejected() -> None:
     with pytest.raises(TypeError, match="5 cannot be called; give a function"):
         dump_function(5)  # type: ignore[arg-type]
-
-
-def test_async_function_is_rejected_with_hint() -> None:
-    with pytest.raises(TypeError, match=r"sleep .* is async; give a function that runs it by asyncio.run"):
-        dump_function(asyncio.sleep)
 
 
 def test_multiprocessing_lock_in_initargs_is_rejected_with_hint() -> None:

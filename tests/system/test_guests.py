@@ -31,7 +31,7 @@ def test_an_idle_guest_leaves_and_bad_options_are_refused(make_mesh):
     mesh.start("guest", ("workflow", "dag", "task"), 1, "--lifetime", "8h", "--idle", "0.3s")
     assert mesh.await_exit("guest") == 0
     for options, message in {
-        "--lifetime 8": "a number and a unit",
+        "--lifetime 8:00": "must be a duration",
         "--idle 5m": "for nodes with a --lifetime",
         "--lifetime 1h --queues dag": "manages no runs",
     }.items():

@@ -99,7 +99,7 @@ def test_a_volume_and_a_workflow_are_needed() -> None:
 
 
 def test_unknown_options_are_refused() -> None:
-    with pytest.raises(TypeError, match="workflows have no option 'inputs'"):
+    with pytest.raises(TypeError, match="'inputs' does not apply to workflows"):
         workflow(inputs=["a"])(lambda: None)
     with pytest.raises(TypeError, match="steps have no option 'retry'"):
         fit.options(retry=1)  # type: ignore[call-arg]

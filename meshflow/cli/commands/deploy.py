@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import job_time
+from meshflow.cli.arguments import MEMORY, TIME_WITH_UNIT
 from meshflow.cli.base import SETTINGS, Command, hint, load_config
 from meshflow.cli.node_options import node_options, typed_options
 
@@ -90,28 +90,21 @@ def systemd(is_for_user: bool, **given: Any) -> None:
 @click.option("--image", default="localhost/meshflow", show_default=True, metavar="IMAGE", help="Image of the nodes.")
 @click.option("--replicas", type=click.IntRange(min=1), default=3, show_default=True, metavar="N", help="Pods.")
 @click.option("--secret", default="", metavar="NAME", help="The Secret with mesh.key.  [default: NAME-key]")
-@click.option("--storage", default="10GB", show_default=True, metavar="SIZE", help="Size of the state of each pod.")
-def kubernetes(image: str, replicas: int, secret: str, storage: str, **given: Any) -> None:
+@click.option("--storage", default="10GB", show_default=True, type=MEMORY, help="Size of the state of each pod.")
+def kubernetes(image: str, replicas: int, secret: str, storage: int, **given: Any) -> None:
     """Print a StatefulSet of nodes and its headless Service. It takes the options of `node`."""
-    from meshflow.config.amounts import memory_bytes
     from meshflow.machines.deploy.kubernetes import manifest
     from meshflow.machines.deploy.launch import Launch
 
-    try:
-        storage_bytes = memory_bytes(storage)
-    except ValueError as problem:
-        raise click.BadParameter(f"it is {storage!r}, {problem}", param_hint="--storage") from None
     config = click.get_current_context().ensure_object(dict).get("config")
     launch = Launch((*_typed(given), *([("--config", config)] if config else [])))
-    click.echo(manifest(launch, image, replicas, secret, storage_bytes), nl=False)
+    click.echo(manifest(launch, image, replicas, secret, storage), nl=False)
 
 
 @deploy.command("slurm", cls=Command, params=node_options(_NOT_PASSED, _JOB_HELP))
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Hosts.")
-@click.option(
-    "--time", "time_s", default="1h", show_default=True, metavar="TIME", callback=job_time, help="Time limit."
-)
+@click.option("--time", "time_s", default="1h", show_default=True, type=TIME_WITH_UNIT, help="Time limit.")
 def slurm(command: tuple[str, ...], nodes: int, time_s: float, **given: Any) -> None:
     """Print a script for sbatch that runs a whole mesh in one job, until COMMAND ends or the time is over.
 
@@ -121,6 +114,8 @@ def slurm(command: tuple[str, ...], nodes: int, time_s: float, **given: Any) -> 
     from meshflow.machines.deploy.slurm import script
     from meshflow.network.private import state_location
 
+    if not time_s:
+        raise click.BadParameter("it must be above 0", param_hint="--time")
     state = state_location("default", os.environ).base
     config = load_config()
     click.echo(

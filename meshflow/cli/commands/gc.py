@@ -4,21 +4,14 @@ import time
 
 import click
 
+from meshflow.cli.arguments import TIME_WITH_UNIT
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, output_option
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, instant, listing, run_document, size
-from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.protocol.records import RunRecord, State
 
 _FINAL = [state.value for state in State if state.is_final and state not in (State.LOST, State.SKIPPED)]
 """The possible final states of a workflow run. The other states are for tasks."""
-
-
-def _age(ctx: click.Context, parameter: click.Parameter, value: str | None) -> float | None:
-    found = None if value is None else seconds_of(value)
-    if value is not None and found is None:
-        raise click.BadParameter(f"{value!r} is not a duration; expected {EXPECTED}", ctx, parameter)
-    return found
 
 
 def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -> tuple[State, ...]:
@@ -30,7 +23,9 @@ def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -
 
 
 @command("gc")
-@click.option("--older-than", callback=_age, metavar="AGE", help="Runs that ended at least this long ago: 30d, 12h.")
+@click.option(
+    "--older-than", type=TIME_WITH_UNIT, metavar="AGE", help="Runs that ended at least this long ago: 30d, 12h."
+)
 @click.option("--keep", type=click.IntRange(min=0), metavar="N", help="Keep the newest N runs of each workflow.")
 @click.option("--workflow", metavar="NAME", help="Only runs of this workflow.")
 @click.option(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.arguments import TIME
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, output_option
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document
@@ -71,13 +72,7 @@ def make() -> None:
 
 
 @key.command("rotate", cls=Command)
-@click.option(
-    "--keep-old",
-    type=click.FloatRange(min=0),
-    default=0.0,
-    metavar="SECONDS",
-    help="Accept the old key for this time, for hosts that are down.",
-)
+@click.option("--keep-old", type=TIME, default=0.0, help="Accept the old key for this time, for hosts that are down.")
 @mesh_options
 def rotate(keep_old: float) -> None:
     """Give all nodes a new key, and revoke the old one. Runs continue.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import duration, resource_options
+from meshflow.cli.arguments import POSITIVE_TIME, resource_options
 from meshflow.cli.base import command, hint, load_config, mesh_options
 from meshflow.cli.web_process import PORT, check_packages, serve_page
 from meshflow.errors import UsageError
@@ -36,12 +36,8 @@ if TYPE_CHECKING:
     type=click.Choice(["local", "lan", "wan"]),
     help="How soon a silent node is declared dead.  [default: by --bind]",
 )
-@click.option(
-    "--lifetime", "lifetime_s", metavar="TIME", callback=duration, help="Run only tasks, and end within this time: 8h."
-)
-@click.option(
-    "--idle", "idle_s", metavar="TIME", callback=duration, help="With --lifetime: end when idle.  [default: 5m]"
-)
+@click.option("--lifetime", "lifetime_s", type=POSITIVE_TIME, help="Run only tasks, and end within this time: 8h.")
+@click.option("--idle", "idle_s", type=POSITIVE_TIME, help="With --lifetime: end when idle.  [default: 5m]")
 @click.option("--redis-port", type=click.IntRange(1, 65535), metavar="PORT", help="Serve Redis clients at this port.")
 @click.option(
     "--web",

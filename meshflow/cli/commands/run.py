@@ -13,6 +13,7 @@ from meshflow.cli.arguments import (
     keep_going_option,
     remake_option,
     resource_options,
+    timeout_option,
     workflow_arguments,
 )
 from meshflow.cli.base import command, load_config
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @resource_options
-@click.option("--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait no longer than this.")
+@timeout_option
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
 @file_option
 @click.option("-c", "--config", metavar="FILE", help="Settings file to use.")

@@ -2,6 +2,7 @@
 
 import difflib
 import time
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
@@ -11,7 +12,8 @@ from meshflow.cli.base import command, hint, load_config, mesh_options, open_cli
 from meshflow.cli.completion import workflows
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import listing, run_document
-from meshflow.errors import UsageError
+from meshflow.config.durations import seconds_of
+from meshflow.config.moments import moment
 from meshflow.passwords import hide_passwords
 from meshflow.session.runs.summary import Summaries
 
@@ -38,7 +40,7 @@ _MAX_FILES = 3
 @click.argument("words", nargs=-1, metavar="[WORKFLOW] [NAME=VALUE]...", shell_complete=workflows)
 @click.option("--file", metavar="FILE", help="Only runs that have made or read this file.")
 @click.option("--state", "states", type=click.Choice(_STATES), multiple=True, help="Only runs in this state.")
-@click.option("--since", metavar="WHEN", help="Only runs since a date or time (2026-03-01), or for this long (7d).")
+@click.option("--since", metavar="WHEN", help="Only runs since a time (today, 2026-03-01), or for this long (7d).")
 @click.option("--before", metavar="WHEN", help="Only earlier runs.")
 @click.option("-l", "--limit", type=click.IntRange(min=0), default=20, show_default=True, help="0: all.")
 @output_option
@@ -69,8 +71,8 @@ def runs(
             file=file,
             workflow=workflow.rpartition("/")[2].removesuffix(".py") if workflow.endswith(".py") else workflow or None,
             states=states,
-            since=_parse_time(since) or 0.0,
-            before=_parse_time(before),
+            since=_wall_time("--since", since, config.settings.cli.time_format) or 0.0,
+            before=_wall_time("--before", before, config.settings.cli.time_format),
         )
         found = search.first(limit + 1 if limit else None)
         listed = found[: limit or None]
@@ -97,18 +99,16 @@ def runs(
         hint(f"note: in {count} more runs, such as {newest}, the argument is large and was not kept; they may fit")
 
 
-def _parse_time(text: str | None) -> float | None:
-    from meshflow.config.durations import seconds_of
-    from meshflow.session.runs.start_times import parse_time
-
+def _wall_time(flag: str, text: str | None, form: str) -> float | None:
+    """The point in time in the value of a flag, which may also be an age."""
     if text is None:
         return None
     try:
-        return parse_time(text).timestamp()
-    except (UsageError, ValueError, OverflowError):
-        if (age_s := seconds_of(text)) is not None:
-            return time.time() - age_s
-    raise click.UsageError(f"{text!r} is no time; expected 2026-03-01, 2026-03-01T18:00, or an age such as 12h or 7d")
+        return moment(text, datetime.now(), form).timestamp()
+    except (ValueError, OverflowError) as problem:
+        if (age_s := seconds_of(text)) is None:
+            raise click.UsageError(f'{flag} is {text!r}, {problem}, or an age such as "12h" or "7d"') from None
+    return time.time() - age_s
 
 
 def _file(use: "FileUse") -> dict[str, object]:

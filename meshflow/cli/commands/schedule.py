@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import environment_option, keep_going_option, placement_options, workflow_arguments
+from meshflow.cli.arguments import TIME, environment_option, keep_going_option, placement_options, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json, table
@@ -107,9 +107,7 @@ def add(
 @schedule.command("watch", cls=Command)
 @click.argument("files")
 @workflow_arguments
-@click.option(
-    "--quiet-for", default="5s", show_default=True, metavar="TIME", help="How long a complete file is unchanged."
-)
+@click.option("--quiet-for", type=TIME, default="5s", show_default=True, help="How long a complete file is unchanged.")
 @click.option("--ready", metavar="PATTERN", help="A marker beside each complete file: '$sample.done'.")
 @click.option("--existing", is_flag=True, help="Also start runs for the files that are there already.")
 @click.option(
@@ -132,7 +130,7 @@ def watch(
     pairs: tuple[str, ...],
     more: tuple[str, ...],
     queue: str,
-    quiet_for: str,
+    quiet_for: float,
     ready: str | None,
     existing: bool,
     max_parallel: int,
@@ -153,7 +151,7 @@ def watch(
     from meshflow.client.watches import make_watch, row_names
     from meshflow.interpreter.variable_reads import record_variable_reads
 
-    watched, config = make_watch(files, ready, _seconds(quiet_for), max_parallel), load_config()
+    watched, config = make_watch(files, ready, quiet_for, max_parallel), load_config()
     with record_variable_reads() as variables:
         options: dict[str, Any] = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watched)}
         submission = load_submission(config, workflow, [*pairs, *more], environment=environment, **options)
@@ -171,15 +169,6 @@ def watch(
             + ("they get runs" if existing else "only --existing gives them runs")
         )
     hint(f"{plan.workflow} will run for each new {plan.files}      end this: meshflow schedule remove {plan.id}")
-
-
-def _seconds(text: str) -> float:
-    from meshflow.session.runs.start_times import parse_delay
-
-    try:
-        return float(text)
-    except ValueError:
-        return parse_delay(text).total_seconds()
 
 
 @schedule.command("list", cls=Command)

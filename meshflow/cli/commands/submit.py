@@ -30,7 +30,7 @@ from meshflow.cli.submission import load_submission
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
-@click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 2026-12-24T18:00 (local), or with +01:00.")
+@click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 18:00, or 2026-12-24T18:00.")
 @output_option
 @mesh_options
 def submit(
@@ -70,10 +70,10 @@ def submit(
 
     if delay is not None and moment is not None:
         raise click.UsageError("a run starts once: give --in or --at, not both")
-    at = None if moment is None else parse_time(moment)
+    config = load_config()
+    at = None if moment is None else parse_time(moment, form=config.settings.cli.time_format, name="--at")
     if delay is not None:
         at = datetime.now(UTC) + parse_delay(delay)
-    config = load_config()
     submission = load_submission(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )

@@ -5,14 +5,13 @@ from types import SimpleNamespace
 
 import click
 
+from meshflow.cli.arguments import POSITIVE_TIME
 from meshflow.cli.base import command, mesh_options, open_client
 from meshflow.errors import UsageError
 
 
 @command("top")
-@click.option(
-    "-d", "--delay", type=click.FloatRange(0.1, 3600), default=1.0, show_default=True, help="Seconds between updates."
-)
+@click.option("-d", "--delay", type=POSITIVE_TIME, default="1s", show_default=True, help="Time between updates.")
 @mesh_options
 def top(delay: float) -> None:
     """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""

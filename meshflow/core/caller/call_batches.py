@@ -8,9 +8,11 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 1987).
 """
 
+import math
 from collections import deque
 from typing import Any, Protocol
 
+from meshflow.core.dispatch.restriction import Avoided
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.resources import DURATION, amounts_of
@@ -38,6 +40,21 @@ _UNKNOWN_S = 1.0
 
 _WEIGHT = 0.3
 """The weight of the latest batch in the average."""
+
+
+class Repeats(Struct):
+    """The options `retries`, `retry_delay` and `backoff`."""
+
+    count: int
+    first_delay_s: float = 0.0
+    backoff: float = 1.0
+
+    def delay_s(self, failure_count: int) -> float:
+        """The wait after this number of failures, which is at least one."""
+        try:
+            return self.first_delay_s * self.backoff ** (failure_count - 1)
+        except OverflowError:
+            return math.inf if self.first_delay_s else 0.0
 
 
 class Function(Struct):
@@ -69,6 +86,10 @@ class Function(Struct):
     """The node on which it runs best."""
     home_bytes: int = 0
     """How much of its inputs is there."""
+    repeats: Repeats | None = None
+    """None: a call that fails is not made again."""
+    avoided: Avoided = ()
+    """The hosts on which the call has failed."""
 
     @property
     def has_references(self) -> bool:
@@ -89,7 +110,9 @@ class Function(Struct):
     @property
     def is_alone(self) -> bool:
         """Whether each call is sent separately."""
-        return self.timeout_s is not None or self.at_most_once or bool(self.needs) or self.has_references
+        return (
+            self.timeout_s is not None or self.at_most_once or bool(self.needs or self.avoided) or self.has_references
+        )
 
     @property
     def avoids_guests(self) -> bool:
@@ -151,6 +174,8 @@ class Call(Struct, frozen=False, eq=False):
     """The files from which nodes fetch its arguments. The core does not use them."""
     is_wanted: bool = False
     """Whether the program has asked for its result. Any thread may set this."""
+    failure_count: int = 0
+    """The retries that it has used."""
 
 
 class CallQueue(Struct, frozen=False):

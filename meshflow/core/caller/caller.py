@@ -71,6 +71,9 @@ _FIRST_REPORT_S = 0.03
 
 _MOST_REPORTED = 50
 
+_MAX_AVOIDED = 2
+"""A call avoids the hosts of so many of its last failures. Each set of hosts needs a queue."""
+
 _BLOB_BYTES = 128
 """The most that the name of a blob takes in a message."""
 
@@ -150,7 +153,7 @@ class Caller:
     def add(self, calls: Sequence[Call], code: bytes, *, may_forget: bool = True) -> None:
         """Send these calls, which all belong to one function. `code` is the pickled function. `may_forget`: the shell
         has handled all results that it has removed."""
-        if may_forget and all(len(each.calls) <= 1 for each in self.ended):  # Otherwise a batch may still be cut short.
+        if may_forget and not any(each.may_go_on for each in self.ended):
             self._waiting.forget_idle()
         room_bytes = self._room_bytes - len(code) - len(calls[0].code_data or b"")
         large = [call for call in calls if len(call.data) > room_bytes]
@@ -189,6 +192,20 @@ class Caller:
         self.lease_supply.mark_unreachable(node)  # A lease would take them again.
         self._leases.shorten(node)
         self._waiting.requeue(calls)
+        return True
+
+    def retry(self, node: NodeId, call: Call, now: float) -> bool:
+        """A call has failed on a node; empty: in a lease. Returns whether it waits for another attempt."""
+        function, repeats = call.function, call.function.repeats
+        if repeats is None or call.failure_count >= repeats.count or call.is_cancelled:
+            return False
+        node = node or next((each.id for each in self._members if self.lease_supply.is_local(each)), node)
+        host = self._dispatcher.host(node) or node
+        earlier = [name for name, _ in function.avoided if name != host]
+        hosts = [*earlier, host][-_MAX_AVOIDED:]  # The later the failure, the higher the penalty.
+        call.function = replace(function, avoided=tuple([(name, rank) for rank, name in enumerate(hosts, 1)]))
+        call.batch, call.failure_count = 0, call.failure_count + 1
+        self._waiting.add_at(now + repeats.delay_s(call.failure_count), call, self._waiting.line(function).code)
         return True
 
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
@@ -250,15 +267,15 @@ class Caller:
             self.lease_supply.mark_unreachable(node)
             self.set_members(self._members)
         else:
-            self._fail(started, report)
+            self._fail(node, started, report)
 
-    def _fail(self, calls: tuple[Call, ...], report: Finished) -> None:
+    def _fail(self, node: NodeId, calls: tuple[Call, ...], report: Finished) -> None:
         """One of these calls has ended its process. To find out which one, each is sent separately."""
         if len(calls) == 1 and report.is_out_of_memory:
             self._raise_memory(calls[0], report)
             return
         if len(calls) == 1:
-            self.ended.append(CallResults(calls, reason=report.reason or f"it ended {report.state.value}"))
+            self.ended.append(CallResults(calls, reason=report.reason or f"it ended {report.state.value}", node=node))
             return
         for call in calls:
             call.is_alone = True
@@ -360,7 +377,7 @@ class Caller:
             held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
             self.ended.append(CallResults(calls, report.value.inline, held=held, node=sender))
         elif not (report.is_unloadable and self.hand_back(sender, calls, report.reason)):
-            self._fail(calls, report)
+            self._fail(sender, calls, report)
 
     def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool) -> list[Effect]:
         mine = [attempt for attempt in listed if attempt.run == self._run]
@@ -404,6 +421,7 @@ class Caller:
 
     def flush(self, now: float) -> list[Effect | SendCalls | EndLease]:
         """Send all calls for which there is room. Must be called after each batch of input, and at `deadline`."""
+        self._waiting.add_due(now)
         effects: list[Effect | SendCalls | EndLease] = [*self.lease_supply.flush(now)]
         if self._leases.early_results:
             self.ended += [CallResults(calls, results=results) for calls, results in self._leases.early_results]
@@ -482,7 +500,8 @@ class Caller:
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        return min(self._dispatcher.deadline(), self._ask_at(), self._leases.deadline(), self._report_at)
+        own_at = min(self._ask_at(), self._report_at, self._waiting.due_at)
+        return min(self._dispatcher.deadline(), self._leases.deadline(), own_at)
 
     def _ask_at(self) -> float:
         return max(self._active.earliest_contact_at, self._asked_at) + self._settings.silent_s

@@ -23,6 +23,11 @@ class CallResults(Struct):
     node: NodeId = NO_NODE
     """The node that has made the calls, if it is known."""
 
+    @property
+    def may_go_on(self) -> bool:
+        """Whether calls may wait again, because the batch was cut short, or they have retries."""
+        return len(self.calls) > 1 or any(call.function.repeats for call in self.calls)
+
 
 class HeldValue(Struct):
     """A large result that stays on its node."""

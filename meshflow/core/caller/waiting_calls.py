@@ -9,6 +9,8 @@ Invariants:
 2. Calls that must wait again go to the front, in their original order.
 """
 
+import heapq
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
@@ -56,18 +58,20 @@ class WaitingCalls:
         self._idle_counts: Mapping[str, int] = {}
         """The number of idle leases at the last `update_places`, by queue."""
         self._last_number = 0
+        self._delayed: list[tuple[float, int, Call, bytes]] = []
+        """A heap of the calls that wait for their next attempt, with its time, and their code."""
         self._is_mixed = False
         """Whether a node is older than `REFERENCES_BUILD`."""
 
     @property
     def is_empty(self) -> bool:
         """Whether no calls are waiting."""
-        return not self._places and not self._touched
+        return not self._places and not self._touched and not self._delayed
 
     @property
     def count(self) -> int:
         """The number of waiting calls. Any thread may call this."""
-        return sum(len(line.waiting) for line in list(self._lines.values()))
+        return sum(len(line.waiting) for line in list(self._lines.values())) + len(self._delayed)
 
     def counts(self) -> dict[Function, int]:
         """The number of waiting calls of each function that has some."""
@@ -110,6 +114,22 @@ class WaitingCalls:
         self._open(function, code).waiting.extend(calls)
         self._touch(function)
 
+    def add_at(self, at: float, call: Call, code: bytes) -> None:
+        """Add a call when `add_due` is called at this time."""
+        self._last_number += 1
+        heapq.heappush(self._delayed, (at, self._last_number, call, code))
+
+    @property
+    def due_at(self) -> float:
+        """The earliest time of `add_at`."""
+        return self._delayed[0][0] if self._delayed else math.inf
+
+    def add_due(self, now: float) -> None:
+        """Add the calls whose time has come."""
+        while self._delayed and self._delayed[0][0] <= now:
+            _, _, call, code = heapq.heappop(self._delayed)
+            self.add([call], code)
+
     def forget_idle(self) -> None:
         """Forget the functions without calls, if there are too many."""
         if len(self._lines) >= self._max_lines or self._room_bytes < 0:
@@ -133,6 +153,7 @@ class WaitingCalls:
 
     def drop_cancelled(self, functions: Mapping[Function, None]) -> None:
         """Remove the cancelled calls of these functions."""
+        self._delayed = sorted(each for each in self._delayed if not each[2].is_cancelled)
         for line in [self._lines[function] for function in functions if function in self._lines]:
             left = [call for call in line.waiting if not call.is_cancelled]
             line.waiting.clear()
@@ -141,11 +162,11 @@ class WaitingCalls:
 
     def calls(self) -> list[Call]:
         """All waiting calls."""
-        return [call for line in self._lines.values() for call in line.waiting]
+        return [call for line in self._lines.values() for call in line.waiting] + [each[2] for each in self._delayed]
 
     def take_all(self) -> list[Call]:
         """Remove and return all waiting calls."""
-        calls = self.calls()
+        calls, self._delayed = self.calls(), []
         for line in self._lines.values():
             line.waiting.clear()
             self._touch(line.function)
@@ -275,8 +296,8 @@ class WaitingCalls:
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
         queue = self._place_queue(function)
-        if self.fits.is_restricted:
-            queue = self.fits.queue(queue, function.profile, function.digest)
+        if self.fits.is_restricted or function.avoided:
+            queue = self.fits.queue(queue, function.profile, function.digest, function.avoided)
         while len(line.places) < count:
             self._last_number += 1
             line.places.append(self._last_number)

@@ -1,8 +1,8 @@
 """The consequences of an attempt's end for its task: whether the task is tried again, and when."""
 
-import math
 from collections.abc import Sequence
 
+from meshflow.core.caller.call_batches import Repeats
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.lineage import tasks_to_recompute
 from meshflow.core.run.needs import MAX_RAISES, memory_advice, memory_option, with_more_memory
@@ -30,7 +30,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     follows = report.follows and rows is not None
     end = TaskEnded(task, attempt, state, *fields, node, retry, rows, report.usage, follows, None, report.dependencies)
     if rows is None:
-        return end
+        return replace(end, error=report.error) if report.error and not retry else end
     if not (count := len(fold.instances(task))):
         return replace(end, labels=_labels(report.labels, len(rows), fold.earlier_labels(task)), needs=report.needs)
     if len(rows) != count:
@@ -115,7 +115,4 @@ def returned_entry(
 
 def retry_wait_s(spec: TaskSpec, failures: int) -> float:
     """Seconds to wait before a task is repeated after this number of failures, which is at least one."""
-    try:
-        return spec.retry_delay_s * spec.backoff ** (failures - 1)
-    except OverflowError:
-        return math.inf if spec.retry_delay_s else 0.0
+    return Repeats(spec.retries, spec.retry_delay_s, spec.backoff).delay_s(failures)

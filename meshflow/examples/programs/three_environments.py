@@ -6,8 +6,7 @@ This needs uv and micromamba, and Python 3.11 or 3.12, with which NumPy 1 ends. 
 of the three files, and each host makes the environments once.
 """
 
-from meshflow import task, workflow
-from meshflow.tasks import ShellTask
+from meshflow import ShellTask, task, workflow
 
 
 def add_counts() -> tuple[str, int]:

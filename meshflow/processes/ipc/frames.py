@@ -89,6 +89,7 @@ class TaskEnded(Struct):
     kept: tuple[records.TaskEnded, ...] = ()
     is_unloadable: bool = False
     length: int = 0
+    error: bytes = b""
 
 
 class TasksCompleted(Struct):

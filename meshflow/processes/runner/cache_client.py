@@ -69,6 +69,7 @@ class Outcome(Struct):
     """As in `Finished`."""
     is_unloadable: bool = False
     length: int = 0
+    error: bytes = b""
 
 
 class CacheEntry:

@@ -47,6 +47,7 @@ from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, random_streams
+from meshflow.pickling.error_copies import pickle_for_log
 from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
@@ -388,6 +389,7 @@ class TaskRunner:
             summary, newline, rest = reason.partition("\n")
             reason = f"{summary} ({place}){newline}{rest}"
         outcome = Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
+        outcome = replace(outcome, error=pickle_for_log(exc))
         if self._running is None:
             return replace(outcome, is_unloadable=misfit.cannot_load(exc))
         return replace(outcome, is_unloadable=not self._running.at_most_once and misfit.misses_package(exc))
@@ -534,7 +536,7 @@ def _end_frame(
     small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels, outcome.needs)
-    last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length)
+    last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length, outcome.error)
     return TaskEnded(number, *first, 0, *more, *last), large
 
 

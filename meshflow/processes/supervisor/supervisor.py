@@ -480,6 +480,7 @@ class Supervisor:
                 ended.kept,
                 ended.is_unloadable,
                 ended.length,
+                ended.error,
             ),
             large,
             persist=head.job.persists(attempt),

@@ -245,17 +245,20 @@ class AsyncCallScope(BaseCallScope):
         return self._submit(function, arguments, keywords)
 
     @copies_arguments
-    async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
+    async def map(
+        self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any
+    ) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `AsyncClient.map`."""
-        return await map_calls(self, function, iterables)
+        return await map_calls(self, function, iterables, keywords)
 
 
 async def map_calls(
-    scope: AsyncCallScope, function: Callable[..., T], iterables: Iterable[Iterable[Any]]
+    scope: AsyncCallScope, function: Callable[..., T], iterables: Iterable[Iterable[Any]], keywords: dict[str, Any]
 ) -> list[AsyncFuture[T]]:
     """`AsyncClient.map`, after its arguments were copied."""
     since_ns, submitted = traced_since(), list[AsyncFuture[T]]()
-    with closing(scope._calls.map_steps(scope._options, function, zip(*iterables, strict=False), submitted)) as steps:
+    rows = zip(*iterables, strict=False)
+    with closing(scope._calls.map_steps(scope._options, function, rows, submitted, keywords)) as steps:
         for pending in steps:
             await (asyncio.sleep(0) if pending is None else asyncio.wrap_future(pending))
     if since_ns:

@@ -20,21 +20,23 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import nullcontext, suppress
-from dataclasses import fields
 from functools import lru_cache, partial
 from operator import methodcaller
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 from weakref import WeakSet
 
-from meshflow.core.caller.call_batches import Call, Function
+from meshflow.config.durations import Duration
+from meshflow.core.caller.call_batches import Call, Function, Repeats
 from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
 from meshflow.ids import NO_NODE, NodeId
-from meshflow.models.job_needs import NeedOptions, RowNeeds, environment_name, split_needs
+from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
+from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import (
     PendingArguments,
     call_in_folder,
+    check_keywords,
     digest_of,
     dump_arguments,
     dump_function,
@@ -68,8 +70,6 @@ _BATCH_COUNT = 1024
 """The number of calls that are submitted together, so that nodes can start the first calls while the last ones are
 pickled. An event loop does its other work in between."""
 
-_INNER_OPTIONS = ("resources", "home", "environment")
-
 
 class CallOptions(Struct):
     """The options of calls."""
@@ -78,7 +78,7 @@ class CallOptions(Struct):
     """Only nodes that serve this queue run the call."""
     priority: int = 0
     """Among the waiting calls of one client on a queue, calls with a higher priority start first."""
-    timeout_s: float | None = None
+    timeout: float | None = None
     """A call that takes longer is ended, and fails. None: there is no time limit."""
     at_most_once: bool = False
     """If the node of the call dies, the call fails. Otherwise it is made again on another node, although it may already
@@ -89,26 +89,16 @@ class CallOptions(Struct):
     """With `cache`: make the call again if its stored result was made with other versions of packages or programs."""
     here: bool = False
     """On other hosts too, the call runs in the current folder of this program. It fails where this does not exist."""
+    retries: int = 0
+    """How often a call is made again after an error or a timeout, on another host if possible."""
+    retry_delay: float = 0.0
+    backoff: float = 1.0
     resources: tuple[tuple[str, Any], ...] = ()
     """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
     home: NodeId = NO_NODE
     """For adapters that know which results will meet: the node on which the call runs best."""
     environment: str = ""
     """As in `NeedOptions`."""
-
-    def __post_init__(self) -> None:
-        """Raises:
-        UsageError: an option is out of its range.
-        """
-        if not isinstance(self.queue, str) or not self.queue:
-            raise UsageError(f"queue must be the name of one, not {self.queue!r}")
-        if not isinstance(self.priority, int):
-            raise UsageError(f"priority must be a whole number, not {self.priority!r}")
-        if self.timeout_s is not None and not (isinstance(self.timeout_s, int | float) and self.timeout_s > 0):
-            raise UsageError(f"timeout_s must be a number above 0, or None for no limit, not {self.timeout_s!r}")
-        for name in ("at_most_once", "cache", "remake", "here"):
-            if not isinstance(value := getattr(self, name), bool):
-                raise UsageError(f"{name} must be True or False, not {value!r}")
 
     def changed(self, changes: Mapping[str, Any]) -> "CallOptions":
         """The same options with some other values.
@@ -117,27 +107,24 @@ class CallOptions(Struct):
             TypeError: there is no such option.
             UsageError: one is out of its range.
         """
-        of_needs = [*NeedOptions.__annotations__]
-        known = [field.name for field in fields(self) if field.name not in _INNER_OPTIONS] + of_needs
-        for name in changes:
-            if name not in known and name not in _INNER_OPTIONS:  # They come with `asdict` of other options.
-                raise TypeError(f"calls have no option {name!r}; there are {', '.join(known)}")
-        changes = {**changes, "environment": None} if changes.get("environment") == "" else changes
-        changed = replace(self, **{name: value for name, value in changes.items() if name not in of_needs})
-        given = changed._resources() | {name: value for name, value in changes.items() if name in of_needs}
-        if not given:
-            return changed
-        split_needs("the call", changed.timeout_s, given)
-        if "environment" in given:
-            changed = replace(changed, environment=environment_name("the call", given.pop("environment")))
-        if isinstance(named := given.get("needs"), Mapping):  # Options are keys.
-            given["needs"] = tuple(named.items())
-        return replace(changed, resources=tuple(given.items()))
+        inner = {name: changes[name] for name in ("resources", "home") if name in changes}  # They come with `asdict`.
+        options = replace(self, **inner)
+        named = named_options(For.CALLS, {name: value for name, value in changes.items() if name not in inner})
+        given = {"retries": self.retries, "at_most_once": self.at_most_once, **options._resources(), **named}
+        given["environment"] = given.get("environment", self.environment) or None
+        values = read_options("the call", given)
+        environment = values.pop("environment") or ""
+        needs = {name: given[name] for name in values if name in NeedOptions.__annotations__}
+        options = replace(options, **{name: value for name, value in values.items() if name not in needs})
+        split_needs("the call", options.timeout, needs)
+        if isinstance(needs.get("needs"), Mapping):  # Options are keys.
+            needs["needs"] = tuple(needs["needs"].items())
+        return replace(options, resources=tuple(needs.items()), environment=environment)
 
     def needs(self, name: str) -> tuple[str, RowNeeds | None]:
         """What each call of the function with this name needs, and what depends on its arguments, if anything does."""
-        text, functions = split_needs("", self.timeout_s, self._resources())
-        return text, RowNeeds(f"the call of {name}", self.timeout_s, functions) if functions else None
+        text, functions = split_needs("", self.timeout, self._resources())
+        return text, RowNeeds(f"the call of {name}", self.timeout, functions) if functions else None
 
     def _resources(self) -> dict[str, Any]:
         return {name: dict(value) if type(value) is tuple else value for name, value in self.resources}
@@ -148,11 +135,14 @@ class Options(NeedOptions, total=False):
 
     queue: str
     priority: int
-    timeout_s: float | None
+    timeout: Duration | None
     at_most_once: bool
     cache: bool
     remake: bool
     here: bool
+    retries: int
+    retry_delay: Duration
+    backoff: float
 
 
 class PreparedFunction:
@@ -173,7 +163,7 @@ class PreparedFunction:
         `environment` is the digest of the declared one.
 
         Raises:
-        TypeError: it cannot be called, or only within an event loop. UsageError: it is a workflow, which is no call.
+        TypeError: it cannot be called. UsageError: it is a workflow, which is no call.
         PickleFailed: it cannot be pickled.
         """
         if isinstance(function, WorkflowFunction):
@@ -293,8 +283,9 @@ class PreparedFunction:
 
 @lru_cache  # Two options are compared quickly if they are the same object.
 def _function_record(digest: str, name: str, options: CallOptions, profile: bytes) -> Function:
-    queue, priority, timeout_s = options.queue, options.priority, options.timeout_s
-    return Function(digest, name, queue, priority, timeout_s, at_most_once=options.at_most_once, profile=profile)
+    function = Function(digest, name, options.queue, options.priority, options.timeout, profile=profile)
+    repeats = Repeats(options.retries, options.retry_delay, options.backoff) if options.retries else None
+    return replace(function, at_most_once=options.at_most_once, repeats=repeats)
 
 
 def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
@@ -374,20 +365,30 @@ class Calls:
         return future
 
     def map(
-        self, options: CallOptions, function: Callable[..., T], rows: Iterable[tuple[Any, ...]]
+        self,
+        options: CallOptions,
+        function: Callable[..., T],
+        rows: Iterable[tuple[Any, ...]],
+        keywords: Mapping[str, Any] | None = None,
     ) -> list[CallFuture[T]]:
         """Submit a call for each row of arguments. Raises as `map_steps`."""
         submitted: list[CallFuture[T]] = []
-        for _ in self.map_steps(options, function, rows, submitted):
+        for _ in self.map_steps(options, function, rows, submitted, keywords or {}):
             pass
         return submitted
 
     def map_steps(
-        self, options: CallOptions, function: Callable[..., Any], rows: Iterable[tuple[Any, ...]], submitted: list[Any]
+        self,
+        options: CallOptions,
+        function: Callable[..., Any],
+        rows: Iterable[tuple[Any, ...]],
+        submitted: list[Any],
+        keywords: Mapping[str, Any],
     ) -> Generator[futures.Future[bytes] | None, None, None]:
         """Submit a call for each row, and append its future to `submitted`. This yields None after each batch, and a
         pending trailer when it needs one. Raises as `submit`, and all exceptions of `rows`; then, and if it is closed
         early, the calls are cancelled."""
+        check_keywords(function, keywords, For.CALLS)
         prepared = self._prepare(options, function)
         if (pending := prepared.pending_trailer) is not None:
             yield pending  # With the modules, the random generators in them become known.
@@ -397,11 +398,11 @@ class Calls:
         code, named_count = prepared.code, -1
         try:
             for row in rows:
-                if named_count < 0 or (call := prepared.plain_call(row)) is None:
+                if named_count < 0 or keywords or (call := prepared.plain_call(row)) is None:
                     try:
-                        call = prepared.call(row)
+                        call = prepared.call(row, keywords)
                     except PendingArguments:
-                        submitted.append(self._defer(prepared, row, {}))
+                        submitted.append(self._defer(prepared, row, keywords))
                         if len(submitted) % _BATCH_COUNT == 0:
                             yield None
                         continue
@@ -605,12 +606,12 @@ class CallScope(BaseCallScope):
         """Call a function on the mesh; as `Client.submit`."""
         return self._submit(function, arguments, keywords)
 
-    def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[CallFuture[T]]:
+    def map(self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any) -> list[CallFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `Client.map`."""
         since_ns = traced_since()
         # A generator runs code of the user, whose garbage may be large.
         with rarely_collected if all(type(each) in (list, range, tuple) for each in iterables) else nullcontext():
-            submitted = self._calls.map(self._options, function, zip(*iterables, strict=False))
+            submitted = self._calls.map(self._options, function, zip(*iterables, strict=False), keywords)
         if since_ns:
             trace_calls("map", submitted, since_ns)
         return submitted

@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from concurrent.futures._base import CANCELLED, CANCELLED_AND_NOTIFIED, FINISHED, PENDING
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
+from meshflow.config.durations import Duration, wait_s
 from meshflow.core.caller.call_batches import Call
 from meshflow.moved import former_names
 
@@ -110,8 +111,12 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
                 self.set_running_or_notify_cancel()
         return True
 
-    def result(self, timeout: float | None = None) -> T:
-        """The result of the call. Waits for at most `timeout` seconds until the call has ended.
+    def exception(self, timeout: Duration | None = None) -> BaseException | None:
+        """The error of the call; None: it has returned. Waits as `result`."""
+        return super().exception(wait_s(timeout))
+
+    def result(self, timeout: Duration | None = None) -> T:
+        """The result of the call. Waits for at most `timeout` until the call has ended.
 
         Raises:
             TimeoutError: the call has not ended by then.
@@ -123,8 +128,9 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
             self.call.is_wanted = True
             if timeout is None and self._state == PENDING:
                 self.owner.check_wait()
-            self.exception(timeout)
-            self._fetch(timeout)
+            timeout_s = None if timeout is None else wait_s(timeout)
+            super().exception(timeout_s)
+            self._fetch(timeout_s)
             error = self._exception
             if error is not None:
                 try:

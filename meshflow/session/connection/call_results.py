@@ -30,15 +30,15 @@ class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
 
-def settle_batch(ended: CallResults, hand_back: Callable[[Call, str], bool] = lambda *_: False) -> int:
+def settle_batch(ended: CallResults, try_again: Callable[[Call, str], bool] = lambda *_: False) -> int:
     """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one.
-    `hand_back` gets those that have failed of their node's packages, and returns whether another node will try."""
+    `try_again` gets each failed call, with a reason if its node is to blame, and returns whether it waits again."""
     count = 0
     try:
         packed = ended.results or unpack_flat(ended.value)
         for call, (is_result, value) in zip(ended.calls, load_results(packed), strict=False):
             reason = "" if is_result else handed_back(packed[count], may_repeat=not call.function.at_most_once)
-            if not (reason and hand_back(call, reason)):
+            if is_result or not try_again(call, reason):
                 settle(call, is_result, value)
             count += 1
         if not count and ended.held is None:

@@ -661,14 +661,19 @@ class ClientLoop:
                 caller.ended.append(each)
             elif each.reason:
                 for call in each.calls:
-                    settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
+                    if not (each.node and caller.retry(each.node, call, time.monotonic())):
+                        settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
             else:
                 self._settle_batch(each)
         if not self._is_nested:
             self._results.deliver()
 
     def _settle_batch(self, ended: CallResults) -> None:
-        count = settle_batch(ended, lambda call, reason: self._caller.hand_back(ended.node, (call,), reason))
+        def try_again(call: Call, misfit: str) -> bool:
+            is_handed_back = bool(misfit) and self._caller.hand_back(ended.node, (call,), misfit)
+            return is_handed_back or self._caller.retry(ended.node, call, time.monotonic())
+
+        count = settle_batch(ended, try_again)
         if (held := ended.held) is not None and count < len(ended.calls):
             holder = self._by_id.get(held.value.holder)
             is_near = holder is not None and self._caller.lease_supply.is_local(holder)

@@ -1,35 +1,34 @@
 """Calls of a function as a run: `Client.map_durable` creates it, and `RunHandle.results` reads it."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Unpack
+from typing import Any
 
+from meshflow.models.option_table import FORMER_NAMES, For, named_options, names_for
 from meshflow.models.task_data import value_of
-from meshflow.packing.calls import load_results, unpack_flat
+from meshflow.packing.calls import accepts, check_keywords, load_results, unpack_flat
 from meshflow.packing.datasets import load_data
 from meshflow.packing.submission import Submission, pack_dag
 from meshflow.protocol.records import State
 from meshflow.session.runs.results import Ask, Fetch, all_results, failure_of
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
-from meshflow.tasks.options import TaskOptions
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
 
 
 def pack_calls(
-    function: Callable[..., object],
-    rows: Iterable[tuple[Any, ...]],
-    name: str | None = None,
-    *,
-    calls_per_task: int | None = None,
-    **options: Unpack[TaskOptions],
+    function: Callable[..., object], rows: Iterable[tuple[Any, ...]], name: str | None = None, /, **keywords: Any
 ) -> Submission:
-    """The workflow that calls the function with each row of arguments.
+    """The workflow that calls the function with each row of arguments. The `keywords` are options; the function gets
+    the others, also the former name of an option if it takes it.
 
     Raises:
         PickleFailed: the function or an argument cannot be pickled.
         UsageError: an option is out of its range.
     """
-    dag = calls_dag(function, rows, calls_per_task, **options)
+    names = [*names_for(For.DURABLE_CALLS), *(former for former in FORMER_NAMES if not accepts(function, former))]
+    options = named_options(For.DURABLE_CALLS, {word: keywords.pop(word) for word in names if word in keywords})
+    check_keywords(function, keywords, For.DURABLE_CALLS)
+    dag = calls_dag(function, rows, keywords=keywords, **options)
     function_name: str = getattr(function, "__name__", type(function).__name__)
     return pack_dag(name or function_name, dag, function=function)
 

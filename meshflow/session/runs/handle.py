@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol
 
+from meshflow.config.durations import Duration, wait_s
 from meshflow.core.run import notes
 from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
@@ -27,11 +28,12 @@ from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription, Subscription
 from meshflow.session.connection.waiters import Waiter
 from meshflow.session.runs.data import fetcher
-from meshflow.session.runs.results import find_result, result_task, save_requester
+from meshflow.session.runs.results import RunFailed, find_result, raise_with_error, result_task, save_requester
 from meshflow.session.runs.unserved_queues import QueueMonitor
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, RunUpdate
 from meshflow.views.output import Line, LineAssembler
+from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
@@ -190,13 +192,14 @@ class RunHandle:
 
         return explain_run(self, self._client.mesh.nodes(), task, with_output=True)
 
-    def wait(self, timeout_s: float | None = None) -> State:
+    def wait(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> State:
         """Wait for the end of the run, and return its final state. With None there is no time limit. If the run waits
         on a queue that no node serves, a warning says so.
 
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
+        timeout_s = wait_s(timeout, timeout_s)
         monitor, ended = QueueMonitor(self._client.mesh, self.id), self._client.connections.wait_in_loop(self.id)
         if ended is None:
             waiter = Waiter(self.id)
@@ -304,31 +307,35 @@ class RunHandle:
             done=view.counts.done,
         )
 
-    def result(self, task: str | None = None, dag: str | None = None) -> Any:
+    def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
         """The result of a task that has ended: its MultiTaskData; for a decorated task, its return value; for a mapped
         task, the list of these.
 
         `dag` is the name of its dag run, such as `main_dag:1`. With None, only one dag run may have a result for a task
         with this name. With `task` None, this waits for the end of the run, and returns the result of the task that the
-        workflow function has returned. If it has returned none, it is the result of the last task.
+        workflow function has returned. If it has returned none, it is the result of the last task. With a
+        `timeout`, it also waits for the end of the run if the task is named.
 
         Raises:
-            RunFailed: no task is named, and the run did not complete.
+            WaitTimeout: the time is over; the run continues.
+            RunFailed: no task is named, and the run did not complete. It also has the class of the error of its task.
             NotFound: no such task has a result (yet), or it was removed with the run.
             Ambiguous: several dag runs have one; the text names them.
         """
         from meshflow.models.task_data import append_instance_result, empty_map_result, value_of
         from meshflow.packing.datasets import load_data
 
-        if task is None:
-            self.wait()
-            if dag is None and (small := self._small_result()) is not None:
-                return value_of(load_data(small))
-        view = self.view()
-        if task is None:
-            dag, task = result_task(view, dag)
-        mesh = self._client.mesh
-        found = find_result(self._client.ask, view, task, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
+        if task is None or timeout is not None:
+            self.wait(timeout)
+        if task is None and dag is None and (small := self._small_result()) is not None:
+            return value_of(load_data(small))
+        view, mesh = self.view(), self._client.mesh
+        try:
+            if task is None:
+                dag, task = result_task(view, dag)
+            found = find_result(self._client.ask, view, task, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
+        except (RunFailed, NotFound) as failure:
+            raise_with_error(failure, self._client.ask, view, task, dag)
         if not isinstance(found, list):
             return value_of(load_data(found))
         items = empty_map_result()
@@ -360,11 +367,13 @@ class RunHandle:
 
         return files_of(self._client.ask, self.view(), self._client.mesh.fetch)
 
-    def results(self, timeout_s: float | None = None, *, return_exceptions: bool = False) -> list[Any]:
+    def results(
+        self, timeout: Duration | None = None, *, return_exceptions: bool = False, timeout_s: Duration | None = None
+    ) -> list[Any]:
         """For a run of `map_durable`: wait for its end, and return the results of all calls in order.
 
         Raises:
-            WaitTimeout: it has not ended after this number of seconds, and continues.
+            WaitTimeout: it has not ended after `timeout`, and continues.
             RunFailed: it did not complete, so some calls were not made.
             NotFound: it is not such a run, or was removed.
             The error of the first failed call. With `return_exceptions`, errors are returned in place of results
@@ -372,7 +381,7 @@ class RunHandle:
         """
         from meshflow.session.runs.durable import results_of
 
-        self.wait(timeout_s)
+        self.wait(wait_s(timeout, timeout_s))
         return results_of(
             self._client.ask, self.view(), return_exceptions=return_exceptions, fetch=self._client.mesh.fetch
         )

@@ -6,7 +6,7 @@ The result of a step names the files that it has made on volumes.
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, NoReturn, TypeAlias
 
 from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
@@ -57,6 +57,32 @@ def failure_of(view: RunView) -> RunFailed:
     """The end of a run that did not complete, with the reason."""
     why = view.reason.partition("\n")[0]
     return RunFailed(f"run {view.run} ended {view.state.value}" + (why and f": {why}"))
+
+
+def raise_with_error(
+    failure: MeshflowError, ask: Ask, view: RunView, task: str | None = None, dag: str | None = None
+) -> NoReturn:
+    """Raise a failure, with the class of the error of this task, if that is known. None: the task for which the run
+    has failed."""
+    from meshflow.packing.calls import with_remote_traceback
+    from meshflow.pickling.error_copies import unpickle_error, with_type_of
+
+    for name, dag_run in view.dags.items():
+        for place, each in enumerate(dag_run.tasks):
+            if each.state is not State.FAILED or not each.log_attempt or dag not in (None, name):
+                continue
+            if task is None:
+                is_meant = f"task {each.name!r} failed" in view.reason.partition("\n")[0]
+            else:
+                is_meant = task in (each.name, each.name.partition("[")[0])
+            if is_meant:
+                error = None
+                with suppress(MeshflowError):  # The log may be gone.
+                    error = unpickle_error(_read_ends(ask, dag_run.run, {place: each.log_attempt})[place].error)
+                if error is not None:
+                    with_remote_traceback(error, each.reason.partition("\n")[2] + "\n")
+                raise with_type_of(failure, error) from error
+    raise failure
 
 
 def result_task(view: RunView, dag: str | None = None) -> tuple[str, str]:

@@ -135,7 +135,7 @@ class Session:
         self,
         submission: "Submission",
         *,
-        at: datetime | None = None,
+        at: datetime | str | None = None,
         keep_going: bool = False,
         id: str | None = None,
         here: bool = False,
@@ -161,7 +161,7 @@ class Session:
                 f"the id of a submission is {id!r}, but must be a text that is not empty, such as 'scan-42'"
             )
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
-        start_at = None if at is None else start_of(at, now)
+        start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self.mesh)

@@ -2,7 +2,9 @@
 
 from datetime import datetime, timedelta
 
-from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config.amounts import read
+from meshflow.config.durations import seconds
+from meshflow.config.moments import TABLE_FORM, moment
 from meshflow.errors import UsageError
 
 _GRACE_S = 60.0
@@ -12,43 +14,36 @@ _MAX_DELAY = timedelta(days=36525)
 """Later times are refused as mistakes. The last days of the year 9999 could not be shown in every time zone."""
 
 
-def parse_time(text: str) -> datetime:
-    """The time that a text such as `2026-12-24T18:00+01:00` describes. Without an offset, it is local time.
+def parse_time(at: object, wall_at: float | None = None, form: str = TABLE_FORM, name: str = "at") -> datetime:
+    """The start that the option with this name describes, see `moment`.
 
     Raises:
         UsageError: it names none.
     """
-    try:
-        return datetime.fromisoformat(text.strip())
-    except ValueError as problem:
-        raise UsageError(
-            f"{text!r} is not a point in time; expected a date and a time, such as 2026-12-24T18:00 (local time) or "
-            "2026-12-24T18:00+01:00"
-        ) from problem
+    if isinstance(at, timedelta):
+        raise UsageError(f"a run starts at a datetime, not at {at!r:.80}; for ten minutes from now: now + timedelta")
+    now = datetime.now() if wall_at is None else datetime.fromtimestamp(wall_at)
+    return read(name, lambda value: moment(value, now, form, is_ahead=True), at)
 
 
 def parse_delay(text: str) -> timedelta:
-    """The duration that a text such as `10m` describes.
+    """The duration of `--in`.
 
     Raises:
         UsageError: it names none, or more than a hundred years.
     """
-    found = seconds_of(text)
-    if found is None:
-        raise UsageError(f"{text!r} is not a duration; expected {EXPECTED}")
-    if found > _MAX_DELAY.total_seconds():
+    if (delay_s := read("--in", seconds, text)) > _MAX_DELAY.total_seconds():
         raise UsageError(f"{text} is more than a hundred years")
-    return timedelta(seconds=found)
+    return timedelta(seconds=delay_s)
 
 
-def start_of(at: datetime, wall_at: float) -> float:
+def start_of(at: datetime | str, wall_at: float, form: str = TABLE_FORM) -> float:
     """The wall clock time for a run that starts at `at`. Without a time zone, `at` is local time.
 
     Raises:
-        UsageError: it has passed, or is more than a hundred years away.
+        UsageError: it is no time, has passed, or is more than a hundred years away.
     """
-    if not isinstance(at, datetime):
-        raise UsageError(f"a run starts at a datetime, not at {at!r:.80}; for ten minutes from now: now + timedelta")
+    at = parse_time(at, wall_at, form)
     now = datetime.fromtimestamp(wall_at, at.tzinfo)
     if at > now + _MAX_DELAY:
         raise UsageError(f"{at.isoformat()} is more than a hundred years away")

@@ -1,0 +1,65 @@
+"""Errors keep their class, their text and their attributes."""
+
+import pickle
+import subprocess
+import threading
+from operator import attrgetter
+from typing import Any
+from urllib.error import HTTPError
+
+import pytest
+
+from meshflow import NotFound, RunFailed
+from meshflow.pickling.error_copies import pickle_error, pickle_for_log, unpickle_error, with_type_of
+
+
+class Refused(Exception):
+    def __init__(self, status: int) -> None:
+        super().__init__(f"refused with {status}")
+        self.status = status
+
+
+class Locked(OSError):
+    def __init__(self, *, path: str) -> None:
+        super().__init__(11, "locked", path)
+        self.lock = threading.Lock()
+
+
+ERRORS = [
+    (Refused(429), "status"),
+    (Locked(path="a"), "errno"),
+    (HTTPError("http://lab.example", 404, "gone", None, None), "code"),  # type: ignore[arg-type]
+    (FileNotFoundError(2, "missing", "a"), "filename"),
+    (UnicodeDecodeError("utf-8", b"a", 0, 1, "bad"), "reason"),
+    (KeyError("a"), "args"),
+    (RuntimeError("a"), "args"),
+    (ExceptionGroup("several", [ValueError()]), "args.__class__"),
+]
+
+
+@pytest.mark.parametrize(("error", "attribute"), ERRORS)
+def test_an_error_arrives_as_it_was(error: Exception, attribute: str) -> None:
+    get, copy = attrgetter(attribute), unpickle_error(pickle_error(error))
+    assert (type(copy), str(copy), get(copy)) == (type(error), str(error), get(error))
+    both = with_type_of(RunFailed("it failed"), copy)
+    assert isinstance(both, RunFailed)
+    assert isinstance(both, type(error))
+    assert (str(both), get(both)) == ("it failed", get(error))
+
+
+def test_a_failure_with_two_classes_can_be_pickled() -> None:
+    both = pickle.loads(pickle.dumps(with_type_of(RunFailed("it failed"), KeyError("a"))))
+    assert isinstance(both, RunFailed)
+    assert isinstance(both, KeyError)
+
+
+@pytest.mark.parametrize("error", [SystemExit(1), StopIteration(), NotFound("a"), None])
+def test_errors_that_steer_a_program_lend_no_class(error: BaseException | None) -> None:
+    assert type(with_type_of(RunFailed("it failed"), error)) is RunFailed
+
+
+def test_the_log_gets_the_class_without_large_parts_and_passwords() -> None:
+    data = pickle_for_log(subprocess.CalledProcessError(3, "get mongodb://me:secret@db/x", b"a" * 100_000))
+    copy: Any = unpickle_error(data)
+    assert (type(copy), copy.returncode, copy.output) == (subprocess.CalledProcessError, 3, None)
+    assert b"secret" not in data
