@@ -208,7 +208,7 @@ _ROOMS = (
         "zap:listener",
     ),
     ("store", "store", "mongo_forms:mongo_encoding sqlite_turn:sqlite_lock"),
-    ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
+    ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group shell_syntax"),
     ("testing.chaos", "testing.chaos", "game:experiment"),
     ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),

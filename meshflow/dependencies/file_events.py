@@ -18,14 +18,15 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from meshflow.dependencies import commands, frames, modules, states
+from meshflow.dependencies.named_files import NamedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.dependencies.recording import Recording
-from meshflow.interpreter.misfit import python_for_programs
+from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 
-_KERNEL_MODULES = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
+_OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
 _INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
@@ -184,14 +185,21 @@ def on_command(
     recording: Recording, frame: FrameType | None, program: Any, arguments: Any, folder: Any, environment: Any
 ) -> None:
     """A program is started."""
-    if frames.is_importing_library(frame) or any(
-        frames.module_of(each).startswith(_KERNEL_MODULES) for each in frames.stack(frame)
-    ):
+    if not is_of_task(frame) or _is_called_by(frame, ("meshflow.notebooks.",)):  # See `record_notebook`.
         return
     listed = [arguments] if isinstance(arguments, str | bytes | PurePath) else list(arguments)
     words = [os.fsdecode(each) for each in (program or listed[0], *listed[1:])]
-    variables = {os.fsdecode(name): os.fsdecode(text) for name, text in (environment or os.environ).items()}
-    record_command(recording, words, os.fsdecode(folder or "."), variables)
+    if not (recording.is_traced and is_launcher(words)):
+        record_command(recording, words, os.fsdecode(folder or "."), variables_of(environment))
+
+
+def is_of_task(frame: FrameType | None) -> bool:
+    """Whether a program that this frame starts is one of the task, and not one of MeshFlow or of an import."""
+    return not frames.is_importing_library(frame) and not _is_called_by(frame, _OWN_MODULES)
+
+
+def _is_called_by(frame: FrameType | None, modules: tuple[str, ...]) -> bool:
+    return any(frames.module_of(each).startswith(modules) for each in frames.stack(frame))
 
 
 def on_spawn(recording: Recording, frame: FrameType | None, arguments: Any) -> None:
@@ -220,23 +228,22 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
     absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
     referenced = commands.parse_command(words, absolute, environment)
     recording.add_command(referenced, absolute)
-    text = " ".join(words)
-    own_text = text if python_for_programs() in text or sys.executable in text else ""
-    has_python = own_text or commands.has_python(referenced)  # A script in a working folder is gone after the task.
-    code = tuple((each, commands.read_text(each) if has_python else "") for each in referenced.code)
-    recording.programs[code, environment.get("PATH", os.defpath), own_text] = None
+    recording.add_versions(referenced, environment)
+    if recording.is_traced and referenced.code:
+        recording.events.append(Dependency(Kind.UNKNOWN, "it has started a program without subprocess, so untraced"))
     if not os.path.isabs(folder) and (current := _current_folder()):
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():
             recording.events += current
         else:  # It may be about to write one, and a pattern may match in another folder.
-            recording.events += _current_folder(POSSIBLE) if referenced.patterns else ()
+            if referenced.patterns:
+                recording.events += _current_folder(POSSIBLE)
             recording.conditions.append((is_used, current[0]))
-    if commands.has_python(referenced):
+    if referenced.imports_anything:
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
 
 
-def _has_relative_paths(referenced: commands.CommandPaths, words: Sequence[str], environment: Any) -> bool:
+def _has_relative_paths(referenced: NamedFiles, words: Sequence[str], environment: Any) -> bool:
     """Whether a command names something that exists, and that it would not name in another folder."""
     named = filter(dependency_name, (*referenced.paths, *referenced.code, *referenced.logs))
     found = {
@@ -244,7 +251,10 @@ def _has_relative_paths(referenced: commands.CommandPaths, words: Sequence[str],
         *(each for each in referenced.patterns if os.path.basename(each) in " ".join(words) or any(glob.iglob(each))),
         *(path for path in named if path not in referenced.absolute and states.status_of(path)),
     }
-    return bool(found and found.difference(*commands.parse_command(words, _NOWHERE, environment)))
+    if not found:
+        return False
+    elsewhere = commands.parse_command(words, _NOWHERE, environment)
+    return bool(found.difference(elsewhere.paths, elsewhere.code, elsewhere.logs, elsewhere.patterns))
 
 
 def _current_folder(detail: str = "") -> list[Dependency]:

@@ -1,8 +1,8 @@
 """Observes what the running task opens, lists, imports and starts.
 
 Python's audit hooks report most of this. They say nothing of a look at a path, nor of the import of a module that is
-loaded already, so these functions are wrapped. Compiled code and other programs cannot be observed; for them, all files
-count that the task names (`file_events.py`, `commands.py`).
+loaded already, so these functions are wrapped. Compiled code is not watched, and programs only on request
+(`tracing.py`); for them, all files count that the task names (`file_events.py`, `commands.py`).
 
 Invariants:
 1. The task behaves as without the observer, and its tracebacks are the same. If observing fails, the record says so.
@@ -35,6 +35,7 @@ from meshflow.dependencies.literals import packages_in, paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, stream_dependency
 from meshflow.dependencies.recording import Recording
+from meshflow.dependencies.tracing import Trace, wrap_popen
 from meshflow.dependencies.versions import Versions
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
@@ -107,6 +108,7 @@ class Observer:
         """The PATH with which it has begun."""
         self._variables: dict[bytes, bytes] = {}
         """The environment of the node."""
+        self._trace: Trace | None = None
         self._pid = 0
         self._forks: int | None = None
         """A file in which the processes that the task has forked write their events."""
@@ -191,6 +193,27 @@ class Observer:
         """Whether a task runs, and `add` has an effect."""
         return self._recording is not None or self._muted is not None
 
+    def trace(self) -> Trace:
+        """Let the programs of the running task run under `strace`."""
+        wrap_popen(self._launch)
+        self._current.is_traced = True
+        self._trace = Trace(self._current, os.fsdecode(self._path) or os.defpath)
+        return self._trace
+
+    @property
+    def is_tracing(self) -> bool:
+        """Whether `Popen` would start a program under `strace` now."""
+        return self._recording is not None and self._recording.is_traced
+
+    def _launch(self, arguments: dict[str, Any]) -> bool:
+        if self._trace is None or not self.is_tracing or getattr(self._thread, "is_busy", False):
+            return False
+        self._thread.is_busy = True
+        try:
+            return file_events.is_of_task(sys._getframe()) and self._trace.launch(arguments)
+        finally:
+            self._thread.is_busy = False
+
     def paused(self) -> "_Switch":
         """Record nothing within this block."""
         return _Switch(self, None, None)
@@ -242,8 +265,8 @@ class Observer:
         names = [name for name, run in known.items() if kept or run != self._run]
         known |= dict.fromkeys(names, self._run)
         recording.events += self.versions.of([*names, *packages_in(kept)] if kept else names)
-        for code, path, text in recording.programs:
-            recording.events += self.versions.of_command(dict(code), text, path, os.fsdecode(self._path) or os.defpath)
+        for code, packages, path in recording.programs:
+            recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages
@@ -258,7 +281,10 @@ class Observer:
     def end(self) -> bytes:
         """End the recording, and return its record."""
         recording, tracker = self._recording, self._tracker()
+        trace, self._trace = self._trace, None
         if recording is not None:
+            if trace is not None:
+                self._handle(lambda *_: trace.finish(), ())
             if recording.has_programs or self._compiled.are_loaded():
                 self._handle(self._record_path_constants, ())
             if random_streams.used_identity():
@@ -328,7 +354,8 @@ class Observer:
 
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
-        self.record_command([sys.executable, *(text for text, _ in cells)], folder, os.environ)
+        if not self.is_tracing:
+            self.record_command([sys.executable, "-", *(text for text, _ in cells)], folder, os.environ)
 
     def record_command(self, words: Sequence[str], folder: str, environment: Mapping[str, str]) -> None:
         """The task is about to start a program in a folder, where the observer does not see it."""
@@ -528,6 +555,8 @@ class Observer:
             self._handle(name, ())
 
     def _on_fork(self, recording: Recording, _: FrameType | None) -> None:
+        if self._trace is not None:
+            self._trace.prepare()
         if self._forks is None:
             self._pid, self._forks = os.getpid(), linux.memfd_create("meshflow-dependencies")
             recording.has_forks = True

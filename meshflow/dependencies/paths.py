@@ -19,19 +19,28 @@ from meshflow.sources import importer
 from meshflow.sources.snapshot import MOVED, Snapshot
 from meshflow.sources.state import settings
 
+WORKING_FOLDER = "/meshflow-step-"
+"""All paths in the working folder of a step contain this."""
+
 _SYSTEM = (
     *("/proc", "/sys", "/dev", "/etc", "/run/user", "/run/lock", "/var/run", "/var/cache", "/bin", "/sbin", "/lib"),
     *("/lib64", *(f"/usr{local}/{name}" for local in ("", "/local") for name in ("bin", "sbin", "lib", "share"))),
 )
+_OF_HOST = (
+    *("/proc/", "/sys/", "/dev/", "/run/", "/var/run/", "/var/cache/", "/var/lib/sss/"),
+    *(f"/etc/{name}" for name in ("ld.so.", "passwd", "group", "host", "resolv.", "nsswitch.", "gai.", "machine-id")),
+)
+"""The beginnings of the paths that describe a host, its users and its network."""
 _PYTHON_FOLDERS = ("bin", "lib", "share", "etc", "include", "conda-meta", "pyvenv.cfg")
 _HOME_FOLDERS = (".cache", ".config", ".local", ".ipython", ".jupyter", ".conda", ".matplotlib", ".astropy", ".nv")
 _VARIABLES = ("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME", "MPLCONFIGDIR")
 _SCRATCH = (
     "/__pycache__/",
-    "/meshflow-step-",
+    WORKING_FOLDER,
     "/meshflow-notebook-",
     "/meshflow-file-",
     "/pymp-",
+    "/hsperfdata_",
     "/joblib_memmapping",
 )
 _is_scratch = re.compile("|".join(_SCRATCH)).search
@@ -68,6 +77,13 @@ def _outside_name(path: str, roots: tuple[str, ...]) -> str:
     excluded = [each for each in _excluded_folders() if inner.startswith(each)]
     is_own = any(inner.startswith(f"{root}/") and root.startswith(tuple(excluded)) for root in roots)
     return path if is_own else ""
+
+
+def is_of_system(path: str) -> bool:
+    """Whether even a trace leaves this path out: it tells where a program runs, or it comes and goes by itself."""
+    is_temporary = _is_scratch(f"{path}/") or "/meshflow-trace-" in path
+    caches = os.path.expanduser("~/.cache/"), os.path.join(os.environ.get("XDG_CACHE_HOME") or "/var/cache", "")
+    return bool(is_temporary) or (path.startswith((*_OF_HOST, *caches)) and not dependency_name(path))
 
 
 def encode_record(found: Sequence[Dependency]) -> bytes:

@@ -13,11 +13,12 @@ import glob
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import PurePath
 
 from meshflow.dependencies import commands, states
+from meshflow.dependencies.named_files import NamedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
@@ -50,9 +51,11 @@ class Recording:
         """The patterns with which it searches folders."""
         self.has_programs = False
         """Whether it has started programs or loaded libraries, which cannot be observed."""
-        self.programs: dict[tuple[tuple[tuple[str, str], ...], str, str], None] = {}
-        """The arguments of `Versions.of_command` for each command."""
+        self.programs: dict[tuple[tuple[str, ...], tuple[tuple[str, str], ...], str], None] = {}
+        """The code, the packages and the PATH of each command."""
         self.has_forks = False
+        self.is_traced = False
+        """Whether its programs must run under `strace`."""
         self.conditions: list[tuple[Callable[[], bool], Dependency]] = []
         """Further events, each with the function that tells at the end whether it counts."""
         self.flushed_count = 0
@@ -82,6 +85,7 @@ class Recording:
             self.events
             or self.has_programs
             or self.has_forks
+            or self.is_traced
             or self.patterns
             or self._referenced
             or self._initial_states
@@ -129,7 +133,7 @@ class Recording:
         if dependency_name(path):
             self.add(Kind.LISTED, path, states.folder_state(path, patterns), patterns)
 
-    def add_command(self, referenced: commands.CommandPaths, folder: str) -> None:
+    def add_command(self, referenced: NamedFiles, folder: str) -> None:
         """The attempt is about to start a command in a folder."""
         self.has_programs = True
         self._outputs |= referenced.outputs
@@ -150,6 +154,10 @@ class Recording:
             elif not f"{folder}/".startswith(f"{path}/") and path.count("/") > 1:
                 self.watch_folder(path)
 
+    def add_versions(self, referenced: NamedFiles, environment: Mapping[str, str]) -> None:
+        """The versions of what a command names are to be recorded."""
+        self.programs[tuple(referenced.code), tuple(referenced.packages), environment.get("PATH", os.defpath)] = None
+
     def watch_matches(self, pattern: str) -> None:
         """A program may use the files that match a pattern."""
         if dependency_name(pattern):
@@ -167,11 +175,13 @@ class Recording:
     def watch_folder(self, folder: str, *, is_input: bool = False) -> None:
         """A program may read all files below this folder, and unless `is_input` also write there."""
         self._start_write_count()
-        self._inputs.update({folder: None} if is_input else {})
+        if is_input:
+            self._inputs[folder] = None
         if folder in self._folders or f"{folder}/" in self._initial_states or folder in self._too_large:
             return
         entries = list(islice(below := states.walk(folder), _MAX_LISTED_FILES + 1))
-        self._outputs.update({} if entries else {folder: None})
+        if not entries:
+            self._outputs[folder] = None
         if next(islice(below, _MAX_DEPENDENCIES, None), None) is not None:  # It may be a whole disk.
             self._too_large[folder] = None
             self.events.append(Dependency(Kind.UNKNOWN, f"{folder} has more than {_MAX_DEPENDENCIES:,} files"))
@@ -210,7 +220,9 @@ class Recording:
                 found.setdefault(index if each.kind in _CHANGES else (each.kind, each.name, each.detail), each)
             if each.kind is Kind.LISTED:
                 referenced |= dict.fromkeys(f"{each.name}/{name}" for name in each.state.splitlines())
-        for name in referenced if referenced and (self.has_programs or is_compiled()) else ():
+        if referenced and not (self.has_programs or is_compiled()):
+            referenced.clear()
+        for name in referenced:
             is_known = name in logs or (Kind.READ, name, "") in found or (Kind.WROTE, name, "") in found
             if not is_known and (used := self._reference_dependency(name, code)):
                 found.setdefault((used.kind, name, ""), used)
@@ -279,8 +291,16 @@ class Recording:
             return None
         if self._is_recent(found) and self._is_output(path):
             return Dependency(Kind.WROTE, name, FILE)
-        is_unstable = self._is_recent(found) and latest_ns(found.st_ctime_ns) > self.started_ns
-        return Dependency(Kind.READ, name, _UNSTABLE if is_unstable else self._state(path))
+        return Dependency(Kind.READ, name, self.former_state(path))
+
+    def is_older(self, path: str) -> bool:
+        """Whether there is something at this path that has not changed since the attempt has started."""
+        found = states.status_of(path)
+        return found is not None and not (self._is_recent(found) and latest_ns(found.st_ctime_ns) > self.started_ns)
+
+    def former_state(self, path: str) -> str:
+        """The state that a file had at the start, if it still has it; otherwise one that no file has."""
+        return self._state(path) if self.is_older(path) else _UNSTABLE
 
     def _with_effects(self, found: list[Dependency], code: CodeVersion) -> list[Dependency]:
         wrote = Kind.WROTE

@@ -6,10 +6,9 @@ Nothing is imported or started to find a version, so it is the same before and a
 
 import glob
 import os
-import re
 import shutil
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from hashlib import blake2b
@@ -23,7 +22,6 @@ from meshflow.sources.distributions import version_of
 _NODE_PATH = "$PATH"
 _HEAD_BYTES = 128 * 1024
 """A program is known by its size and its beginning, where a compiled one has the id of its build."""
-_SHEBANG = re.compile(r"#! ?(/\S*/python[\d.]*)\s")
 
 
 class Versions:
@@ -38,43 +36,29 @@ class Versions:
         states = ((name, self._state(name, detail, path)) for name in names)
         return [Dependency(Kind.PACKAGE, name, state, detail) for name, state in states if state]
 
-    def of_command(self, code: Mapping[str, str], own_text: str, path: str, node_path: str) -> Iterator[Dependency]:
-        """Those of a command with these programs and scripts, their texts, and this PATH. Its task has begun with
-        `node_path`. `own_text` is its text if it names the Python of the task, as `$python` and notebooks do."""
-        code = {sys.executable if each == python_for_programs() else each: text for each, text in code.items()}
+    def of_command(
+        self, code: Iterable[str], packages: Iterable[tuple[str, str]], path: str, node_path: str
+    ) -> Iterator[Dependency]:
+        """Those of a command with this `NamedFiles.code`, these `NamedFiles.packages` and this PATH. Its task has begun
+        with `node_path`."""
         folders, detail = [*map(os.path.normpath, path.split(":"))], PROGRAM + path.replace(node_path, _NODE_PATH, 1)
-        pythons = [each for each in code if commands.is_python(each) and not each.endswith(".py")]
-        if own_text:
-            pythons.insert(0, sys.executable)
-            yield from self.of(_packages_in(own_text))
+        own = (sys.executable, python_for_programs())
         for each in code:
             folder, name = os.path.split(each)
             is_installed = not dependency_name(each) and "/meshflow-" not in each
-            if (folder in folders or is_installed) and each != sys.executable and name not in commands.SHELLS:
+            if (folder in folders or is_installed) and each not in own and name not in commands.SHELLS:
                 name = name if folder in folders else each
                 yield Dependency(Kind.PACKAGE, name, self._state(name, detail, node_path), detail)
-        for script, text in code.items() if pythons else ():
-            if script.endswith(".py") or "python" in text.partition("\n")[0]:
-                yield from self.of(_packages_in(text), _python_of(text, pythons[0], node_path))
+        for python, package in packages:
+            name = os.path.basename(python)
+            found_by = name if shutil.which(name, path=node_path) == python else python
+            yield from self.of([package], "" if python in own else found_by)
 
     def differences(self, recorded: Iterable[Dependency]) -> dict[Dependency, str]:
         """The packages and programs among these that have another version here, each with both for people."""
         versions = (each for each in recorded if each.kind is Kind.PACKAGE and each.state)
         found = {each: _change(each, now.state) for each in versions for now in self.of([each.name], each.detail)}
         return {each: text for each, text in found.items() if text}
-
-
-def _packages_in(text: str) -> list[str]:
-    return sorted({*commands.imported_names(text)} - sys.stdlib_module_names - {"meshflow"})
-
-
-def _python_of(script: str, started: str, node_path: str) -> str:
-    """The Python for a script with this text: its name if the node finds it so, or its path; empty: this one."""
-    python = named[1] if (named := _SHEBANG.match(script)) else started
-    name = os.path.basename(python)
-    if python == sys.executable:
-        return ""
-    return name if not named and shutil.which(name, path=node_path) == python else python
 
 
 def _state(name: str, detail: str, node_path: str) -> str:

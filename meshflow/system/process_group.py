@@ -84,20 +84,6 @@ class Sink(Protocol):
         """Called at the end of the stream."""
 
 
-class SimpleCommand(str):
-    """A text for the shell that only starts one program."""
-
-    words: Sequence[str]
-    """The program and its arguments."""
-
-    @classmethod
-    def of(cls, text: str, words: Sequence[str]) -> Self:
-        """The command with this text, which starts these words."""
-        command = cls(text)
-        command.words = words
-        return command
-
-
 def shell_text(command: str | Sequence[str]) -> str:
     """The command for `/bin/sh`."""
     return command if isinstance(command, str) else f"exec {shlex.join(command)}"

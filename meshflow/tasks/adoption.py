@@ -17,7 +17,7 @@ from meshflow.dependencies.recording import Recording
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.protocol.dependencies import FILE, POSSIBLE, Dependency, Kind
-from meshflow.tasks.command_step import CommandStep
+from meshflow.tasks.command_step import CommandStep, arguments_of
 from meshflow.tasks.shell_task import ShellTask
 from meshflow.tasks.step import Step
 from meshflow.volumes import hdf5_links
@@ -40,11 +40,11 @@ def assumed_dependencies(
 ) -> list[Dependency]:
     """What the step may have used besides its inputs. `modules` are the paths of those in the snapshot."""
     recording, has_python = Recording(), not isinstance(step, CommandStep)
-    for command in step.commands(data, store, step.files(data, store)) if isinstance(step, CommandStep) else ():
-        words = ["/bin/sh", "-c", command] if isinstance(command, str) else command
-        named = commands.parse_command(words, _WORKING_FOLDER, {**os.environ, **step._env})
-        recording.add_command(named, _WORKING_FOLDER)
-        has_python = has_python or commands.has_python(named)
+    if isinstance(step, CommandStep):
+        for command in step.commands(data, store, step.files(data, store)):
+            named = commands.parse_command(arguments_of(command), _WORKING_FOLDER, {**os.environ, **step._env})
+            recording.add_command(named, _WORKING_FOLDER)
+            has_python = has_python or named.imports_anything
     for path in paths_in([vars(step), *[[*each.data.values()] for each in data]], has_code=True):
         if path.startswith("/") and states.kind_of(states.status_of(path)) == FILE:
             recording.watch_file(path)

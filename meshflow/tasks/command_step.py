@@ -22,7 +22,6 @@ from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.pipes import guard_arguments, guard_pipes
 from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
@@ -36,6 +35,11 @@ Command: TypeAlias = str | tuple[str, ...]
 
 Execute: TypeAlias = Callable[[Command, Sink, Sink], int]
 """Runs a command, passes its output to the two sinks, and returns its exit code."""
+
+
+def arguments_of(command: Command) -> tuple[str, ...]:
+    """The program and the arguments that run a command."""
+    return ("/bin/sh", "-c", command) if isinstance(command, str) else command
 
 
 class CommandStep(Step, ABC):
@@ -142,7 +146,7 @@ class CommandStep(Step, ABC):
         with self._staged(data, files) as (staged, log), self._executing(staged, abort_watch(signal)) as execute:
             for command in commands:
                 outputs = RecordedOutput(1, kept_bytes, log), RecordedOutput(2, copy=log)
-                code = execute(guard_pipes(command) if isinstance(command, str) else guard_arguments(command), *outputs)
+                code = execute(command, *outputs)
                 stdout.append(outputs[0].text)
                 stderr.append(outputs[1].text)
                 if code:

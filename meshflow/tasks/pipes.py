@@ -17,15 +17,26 @@ Invariants:
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 
-from meshflow.system.process_group import SimpleCommand
-from meshflow.tasks.shell_syntax import Outline, Part, ShellSyntaxError, Span, outline
+from meshflow.system.shell_syntax import (
+    COMMAND_OPTION,
+    HOLE,
+    Outline,
+    Part,
+    Role,
+    ShellText,
+    Span,
+    Values,
+    Word,
+    expand,
+    outline,
+)
 
 _QUERY_PROGRAMS = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
 """Programs for which the code 1 is an answer: nothing was found, or the files differ."""
 
 _SHELLS = ("sh", "bash", "dash", "ash")
-_COMMAND_OPTION = re.compile(r"-[a-z]*c")
 
 _FUNCTIONS = """
 _meshflow_save() { _meshflow_code=$? _meshflow_options=$-; set +ex; };
@@ -66,60 +77,63 @@ trap '_code=$?; exit $((_code && _code != 151 ? _code : 1))' URG;
 line, so that the shell's messages have the right line numbers. 151 is the code of a `wait` that SIGURG interrupts."""
 
 
-def guard_pipes(text: str) -> str:
-    """The text for the shell, with pipes that fail if one of their parts does."""
-    if isinstance(text, SimpleCommand) or ("|" not in text and "<(" not in text):
+def may_have_pipes(text: str) -> bool:
+    """A quick test; False: there is nothing to guard."""
+    return "|" in text or "<(" in text
+
+
+def guard_pipes(text: str, values: Values = ()) -> str:
+    """The text for the shell, with pipes that fail if one of their parts does. `values` are those of its holes."""
+    if not may_have_pipes(text) or "PIPESTATUS" in text or "+o pipefail" in text:
         return text
-    if "PIPESTATUS" in text or "+o pipefail" in text:
-        return text
-    free = [str(number) for number in range(9, 2, -1) if not re.search(rf"\b{number}[<>]|[<>]&{number}", text)]
+    free = _free_descriptors(text)
     if len(free) < 2:
         return text
-    try:
-        found = outline(text)
-        if found.substitutions:
-            ends = [
-                (at, new) for span in found.substitutions for at, new in zip(span, (" ( ", " ) | cat"), strict=True)
-            ]
-            piped = _apply_edits(text, [(Span(at, at), new) for at, new in ends])
-            found, text = outline(piped), piped
-    except ShellSyntaxError:
-        return text
-    reports, output = free[:2]
-    tested = _tested_spans(found)
+    ends = [end for span in outline(text).substitutions for end in zip(span, (" ( ", " ) | cat"), strict=True)]
+    text = _apply_edits(text, [(Span(at, at), new) for at, new in ends])
+    found, (reports, output) = outline(text), free[:2]
+    starts = [(_program(call.words[0], values), call.words[0].span) for call in found.calls if call.words]
+    tested = _tested_spans(found, starts)
     # A signal to `$!` must reach the program, and a program that is killed on purpose has not failed.
-    exempt = found.background if any("kill" in program for program, _ in found.calls) else []
+    exempt = found.background if any("kill" in program for program, _ in starts) else []
     pipes = [pipe for pipe in found.pipes if not _is_within(pipe[0].span, exempt)]
-    edits = [*_nested_edits(text, found)]
+    edits = [*_nested_edits(text, found, values)]
     for pipe in pipes:
-        edits += _edits(text, pipe, reports, output, "go" if _is_within(pipe[0].span, tested) else "end")
+        names = [_name(text, part, values) for part in pipe]
+        edits += _edits(pipe, names, reports, output, "go" if _is_within(pipe[0].span, tested) else "end")
     functions = " ".join(_FUNCTIONS.split()).replace("REPORTS", reports).replace("OUTPUT", output)
     return f"{functions} {_apply_edits(text, edits)}" if pipes else _apply_edits(text, edits)
 
 
 def guard_arguments(words: Sequence[str]) -> tuple[str, ...]:
     """A program and its arguments. If it is a shell with a text, this is guarded."""
-    at = _script_index(words)
-    return tuple(guard_pipes(word) if index == at else word for index, word in enumerate(words))
+    if not _has_script(words) or HOLE in words[2]:
+        return tuple(words)
+    return *words[:2], ShellText.of(guard_pipes(words[2]), words[2]), *words[3:]
 
 
-def _script_index(words: Sequence[str]) -> int | None:
-    is_shell = len(words) > 2 and words[0].rpartition("/")[2] in _SHELLS and _COMMAND_OPTION.fullmatch(words[1])
-    return 2 if is_shell else None
+@lru_cache(maxsize=256)
+def _free_descriptors(text: str) -> list[str]:
+    return [str(number) for number in range(9, 2, -1) if not re.search(rf"\b{number}[<>]|[<>]&{number}", text)]
 
 
-def _nested_edits(text: str, found: Outline) -> Iterator[tuple[Span, str]]:
+def _has_script(words: Sequence[str]) -> bool:
+    return len(words) > 2 and words[0].rpartition("/")[2] in _SHELLS and bool(COMMAND_OPTION.fullmatch(words[1]))
+
+
+def _nested_edits(text: str, found: Outline, values: Values) -> Iterator[tuple[Span, str]]:
     """The edits for commands such as `bash -c 'a | b'`. A text in double quotes is only known when it runs."""
-    for _, spans in found.calls:
-        words = [text[slice(*span)] for span in spans[:3]]
-        if (at := _script_index(words)) and re.fullmatch(r"'[^']*'", words[at]) and "`" not in text:
-            yield spans[at], shlex.quote(guard_pipes(words[at][1:-1]))
+    for call in found.calls:
+        words = [text[slice(*word.span)] for word in call.words[:3]]
+        if _has_script(words) and re.fullmatch(r"'[^']*'", words[2]) and "`" not in text:
+            span = call.words[2].span
+            yield span, shlex.quote(guard_pipes(words[2][1:-1], values[text.count(HOLE, 0, span.start) :]))
 
 
-def _tested_spans(found: Outline) -> list[Span]:
+def _tested_spans(found: Outline, starts: Sequence[tuple[str, Span]]) -> list[Span]:
     """The pieces whose exit codes the text looks at, with the functions that are called there."""
     tested, functions = [*found.tested], dict(found.functions)
-    while called := {name for name, words in found.calls if name in functions and _is_within(words[0], tested)}:
+    while called := {name for name, span in starts if name in functions and _is_within(span, tested)}:
         tested += map(functions.pop, called)
     return tested
 
@@ -128,8 +142,7 @@ def _is_within(piece: Span, spans: Iterable[Span]) -> bool:
     return any(span.start <= piece.start < span.end for span in spans)
 
 
-def _edits(text: str, pipe: Sequence[Part], reports: str, output: str, then: str) -> Iterator[tuple[Span, str]]:
-    names = [_name(text, part) for part in pipe]
+def _edits(pipe: list[Part], names: list[str], reports: str, output: str, then: str) -> Iterator[tuple[Span, str]]:
     for number, ((start, end), _, joining) in enumerate(pipe, 1):
         # `&& :` hides the code of the command before the pipe from `set -e`, but not from `$?`.
         before = "( _meshflow_save; ( _meshflow_restore && :; "
@@ -145,12 +158,20 @@ def _edits(text: str, pipe: Sequence[Part], reports: str, output: str, then: str
         yield Span(end, end), after
 
 
-def _name(text: str, part: Part) -> str:
+def _program(word: Word, values: Values) -> str:
+    """The name of a program without its folder."""
+    arguments = expand(word, values, {})
+    return arguments[0].text.rpartition("/")[2] if arguments else ""
+
+
+def _name(text: str, part: Part, values: Values) -> str:
     """The name of a part for the judge. `ls *.csv 2>/dev/null | wc -l` is a question too."""
-    program = part.program
-    variable = re.fullmatch(r"\$\{?(\w+)\}?", program)
-    if variable and len(texts := re.findall(rf"\b{variable[1]}=('[^']*'|[^\s;]*)", text)) == 1:  # As of a placeholder.
-        program = texts[0].rpartition("/")[2]
+    if part.program is None:
+        return "-"
+    program, last = _program(part.program, values), part.program.pieces[-1]
+    if last.role is Role.VARIABLE:  # As after `search=grep`.
+        assigned = re.findall(rf"\b{re.escape(last.text)}=('[^']*'|[^\s;]*)", text)
+        program = assigned[0].rpartition("/")[2] if len(assigned) == 1 else last.text
     name = re.sub(r"[^\w.-]", "", program, flags=re.ASCII)
     is_query = _QUERY_PROGRAMS.fullmatch(name) or (name == "ls" and "2>" in text[slice(*part.span)])
     return f"+{name}" if is_query else name or "-"

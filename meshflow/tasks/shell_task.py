@@ -21,8 +21,8 @@ from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.protocol.profile import ACTIVATED
 from meshflow.system.host_resources import THREAD_VARIABLES
-from meshflow.system.process_group import Sink, StopSignal, running, shell_text
-from meshflow.tasks.command_step import Command, CommandStep, Execute
+from meshflow.system.process_group import Sink, StopSignal, running
+from meshflow.tasks.command_step import Command, CommandStep, Execute, arguments_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 
@@ -120,9 +120,10 @@ class ShellTask(CommandStep):
     def _execute(
         self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink
     ) -> int:
-        observer.record_command(["/bin/sh", "-c", shell_text(command)], cwd or ".", env or os.environ)
+        if not observer.is_tracing:
+            observer.record_command(arguments_of(command), cwd or ".", env or os.environ)
         try:
-            with observer.paused():
+            with nullcontext() if observer.is_tracing else observer.paused():
                 group = running(command, stdout=out, stderr=err, cwd=cwd, env=env)
         except (OSError, ValueError) as exc:
             raise WorkflowError(

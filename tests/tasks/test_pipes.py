@@ -146,7 +146,7 @@ def test_failure_in_stdout_and_stderr_pipe_is_detected() -> None:
 
 def test_failure_names_program_substituted_for_placeholder(shell: Shell) -> None:
     def filled(program: str) -> str:
-        return guard_pipes(ShellTemplate("exec 2>&1; $program -q a /dev/null | cat").render({"program": program}))
+        return ShellTemplate("exec 2>&1; $program -q a /dev/null | cat").render({"program": program})
 
     assert shell(filled("/bin/false")) == (1, "a pipe has failed: its part 1 (false) ended with code 1\n")
     assert shell(filled("grep")) == (0, "")

@@ -1,6 +1,7 @@
 """ShellTask: values in commands, streams, codes, environment."""
 
 import os
+import subprocess
 import sys
 import threading
 from collections import UserString
@@ -274,3 +275,13 @@ def test_command_runs_in_given_cwd(run: Run, tmp_path: Path) -> None:
 def test_an_executor_of_another_kind_is_refused() -> None:
     with pytest.raises(UsageError, match=r"'box', which is of the kind 'docker'; ShellTask needs .* 'subprocess'"):
         ShellTask("task", "true", executor=Docker("box"))
+
+
+def test_a_placeholder_may_follow_a_here_document() -> None:
+    command = ShellTemplate("cat <<END\na # $kept\nEND\necho $value").render({"value": "a  b"})
+    assert subprocess.check_output(["sh", "-c", command], text=True) == "a # \na  b\n"
+
+
+def test_parts_of_a_template_stay_as_stored_fingerprints_have_them() -> None:
+    parts = ShellTemplate("a\\ $$(($n)) '\\$m' # $c")._parts
+    assert parts == ("a", "\\ ", "$((", ("n", '"'), *")) '\\", ("m", "'"), *"' ", "# $c")

@@ -274,14 +274,14 @@ def test_receipt_ends_when_an_input_becomes_executable(top: Path, run: Run, stor
     assert reasons == ["", "its input tool has changed"]
 
 
-def test_instances_share_the_reading_of_their_command_only_for_plain_data(tmp_path: Path) -> None:
+def test_values_of_a_step_may_lead_out_of_its_working_folder(tmp_path: Path) -> None:
     (folder := tmp_path / "meshflow-step-a").mkdir()
     (folder / "b.sh").write_text(f"cat {tmp_path}/inner")
 
     def named(value: str) -> list[str]:
         command = ShellTemplate("sh $file").render({"file": value})
         found = parse_command(["/bin/sh", "-c", command], str(folder), {"PATH": "/bin"})
-        return [path for path in found.paths if not path.startswith(str(folder)) and ";" not in path]
+        return [path for path in found.paths if not path.startswith(str(folder))]
 
     values = ["a.txt", "b.txt", f"{tmp_path}/outer", "a.txt", "x/../../up", "a.txt", "b.sh"]
     assert [Path(path).name for value in values for path in named(value)] == ["outer", "up", "inner"]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.dependencies import commands, states
+from meshflow.dependencies import named_files, states
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.sources import source_files
@@ -57,7 +57,7 @@ def test_each_content_of_a_second_is_read(coarse: Path, monkeypatch: pytest.Monk
         with monkeypatch.context() as patch:
             patch.setattr(time, "time", lambda: path.stat().st_ctime + 0.9)
             (entry,) = source_files.stat_file(str(path))
-            seen.append((states.file_state(str(path)), commands.read_text(str(path)), source_files.file_info(entry)))
+            seen.append((states.file_state(str(path)), named_files.read_text(str(path)), source_files.file_info(entry)))
     assert [len({repr(each) for each in column}) for column in zip(*seen, strict=True)] == [5, 5, 5]
 
 

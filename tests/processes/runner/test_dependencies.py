@@ -11,7 +11,6 @@ from meshflow.dependencies import recording
 from meshflow.dependencies.check import first_change, own_view
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.protocol.dependencies import Kind, decode
-from meshflow.tasks.pipes import guard_pipes
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 
@@ -37,7 +36,7 @@ def test_a_task_that_uses_nothing_has_no_record(single: SupervisorBench) -> None
         ("sort raw -o out; date >> log", [(Kind.APPENDED, "log"), (Kind.READ, "raw"), (Kind.WROTE, "out")]),
         ("split -b 2 raw part_", [(Kind.READ, "raw"), (Kind.WROTE, "part_aa"), (Kind.WROTE, "part_ab")]),
         ("install -Dt new raw", [(Kind.READ, "raw"), (Kind.WROTE, "new"), (Kind.WROTE, "raw")]),
-        (guard_pipes("cat raw | wc"), [(Kind.READ, "raw")]),
+        ("cat raw | wc", [(Kind.READ, "raw")]),
         ("echo raw; mkdir -p out.d", []),
     ],
 )

@@ -1,0 +1,134 @@
+"""The files to which the words of a command or a script may lead. `commands.py` says which words these are."""
+
+import glob
+import os
+import re
+import stat
+from bisect import bisect
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache, lru_cache
+from itertools import islice
+
+from meshflow.dependencies import states
+from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
+from meshflow.protocol.dependencies import FILE
+from meshflow.system import file_times
+
+SCRIPTS = (
+    *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
+    *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
+)
+
+WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
+"""A word in a text of unknown syntax."""
+
+_MAX_TEXT_BYTES = 256 * 1024
+_MAX_FOLLOWED = 100
+_LISTS = (".txt", ".list", ".lst", ".fofn", ".tsv", ".csv", ".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
+_SAMPLED_WORDS, _MAX_LISTED = 40, 10_000
+"""A text is a list of files if one of its first words names a file."""
+_ABSOLUTE = re.compile(r"/(?<![\w./]/)[\w.]")
+
+
+def is_file(path: str) -> bool:
+    """Whether there is something at this path, and no folder."""
+    return states.kind_of(states.status_of(path)) == FILE
+
+
+def read_text(path: str) -> str:
+    """The content of a small text file; empty for all others."""
+    with suppress(OSError, ValueError):
+        found = states.status(path)
+        if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_TEXT_BYTES:
+            return _text_of(path, file_times.identity(path, found))
+    return ""
+
+
+@lru_cache(maxsize=64)
+def _text_of(path: str, _identity: object) -> str:
+    with open(path, "rb", buffering=0) as file:
+        data = file.read()
+    return "" if b"\0" in data else os.fsdecode(data)
+
+
+@dataclass(slots=True)
+class NamedFiles:
+    """What a command names, as absolute paths."""
+
+    folders: dict[str, None]
+    """All folders from which a relative path may start."""
+    paths: dict[str, None] = field(default_factory=dict)
+    """Files and folders that it may read or write. They need not exist."""
+    absolute: dict[str, None] = field(default_factory=dict)
+    """Those of `paths` that it spells out, so that their absence counts too."""
+    patterns: dict[str, None] = field(default_factory=dict)
+    outputs: dict[str, None] = field(default_factory=dict)
+    """Paths of which the command shows that it writes them."""
+    logs: dict[str, None] = field(default_factory=dict)
+    """Files to which it appends."""
+    code: dict[str, None] = field(default_factory=dict)
+    """Programs, scripts and their modules."""
+    programs: dict[str, None] = field(default_factory=dict)
+    """Those that the command or a script of the user starts."""
+    shadows: dict[str, None] = field(default_factory=dict)
+    """The free places in `PATH` where a new program would be found before one that it starts."""
+    packages: dict[tuple[str, str], None] = field(default_factory=dict)
+    """Each Python with a package that it imports."""
+    imports_anything: bool = False
+    """Whether it starts a Python of which nobody can tell which modules it imports."""
+
+    def resolve(self, word: str) -> list[str]:
+        """The paths for which a word may stand. Mere dots and slashes are rather signs than folders."""
+        return self.folders_of(word) if word.strip("./") else []
+
+    def folders_of(self, word: str) -> list[str]:
+        """The same for a word that is known to be a path."""
+        if word[:1] == "~":
+            word = os.path.expanduser(word)
+        if not word or "\0" in word or len(word) >= 4096:
+            return []
+        if word[0] == "/":
+            return [os.path.normpath(word)]
+        return [os.path.normpath(f"{folder.rstrip('/')}/{word}") for folder in self.folders]
+
+    def files(self, word: str) -> list[str]:
+        """Those of them that are files."""
+        return [path for path in self.resolve(word) if is_file(path)]
+
+    def note(self, kind: dict[str, None], words: Iterable[str]) -> None:
+        """Add the paths of these words to one of its fields."""
+        for word in words:
+            kind.update(dict.fromkeys(self.resolve(word)))
+
+    def note_pattern(self, pattern: str) -> None:
+        """Add a pattern. The folders in which it is searched are none."""
+        if pattern[0] in "/~":
+            self.note(self.patterns, [pattern])
+            return
+        for folder in self.folders:
+            self.patterns[os.path.normpath(f"{glob.escape(folder.rstrip('/'))}/{pattern}")] = None
+
+    def add_related(self) -> None:
+        """Add the files in lists, and those whose names only add suffixes to a path, as those of indexes do."""
+        for path in [path for path in self.paths if path.endswith(_LISTS) and WORKING_FOLDER in path]:
+            text = read_text(path)
+            if "/" in text and _ABSOLUTE.search(text):
+                self._add_listed([word for word in WORD.findall(text) if word[0] == "/"])
+        names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
+        for path in [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]:
+            folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
+            for name in islice(names(folder), bisect(names(folder), start), None):
+                if not name.startswith(start):
+                    break
+                if not name.endswith(SCRIPTS):
+                    self.paths[f"{folder}/{name}"] = None
+            if path.endswith(_LISTS) and (text := read_text(path)):
+                self.folders[folder] = None
+                self._add_listed(WORD.findall(text))
+
+    def _add_listed(self, words: Sequence[str]) -> None:
+        if len(words) <= _MAX_LISTED and any(map(self.files, words[:_SAMPLED_WORDS])):
+            self.note(self.paths, words)
+            self.note(self.absolute, [word for word in words if word[0] == "/"])
