@@ -6,6 +6,8 @@ Tasks note each run of theirs by a line in a file; files that are there or not d
 import asyncio
 import importlib.util
 import json
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -622,3 +624,42 @@ def test_retry_picks_up_changed_result_task(mesh: RealMesh) -> None:
     path.write_text(path.read_text().replace("both[0]", "both[1]"))
     assert run.plan_retry().kept_count == 2
     assert run.retry().result() == 2
+
+
+COMMANDS = """
+import os
+import warnings
+
+from meshflow import Client, task, workflow
+from meshflow.tasks import ShellTask
+
+warnings.filterwarnings("ignore", message="old")
+first = ShellTask("first", "echo first >> WORK/ran")
+
+@task
+def last():
+    assert os.path.exists("WORK/mended")
+    return os.environ["BEAM"]
+
+@workflow
+def commands():
+    return last(after=first())
+
+if __name__ == "__main__":
+    os.environ["BEAM"] = "on"
+    with Client() as client:
+        run = client.submit(commands)
+        run.wait()
+        print(run.id)
+"""
+
+
+def test_a_setting_does_not_repeat_a_command_and_python_keeps_the_variables_of_its_program(mesh: RealMesh) -> None:
+    path = mesh.write("commands.py", COMMANDS.replace("WORK", str(mesh.work)))
+    printed = subprocess.check_output([sys.executable, path], env=mesh.environment, cwd=mesh.work, timeout=PATIENCE_S)
+    assert ran(mesh) == {"first": 1}
+    path.write_text(path.read_text().replace('"old"', '"new"'))
+    (mesh.work / "mended").touch()
+    retry = mesh.client().run(printed.decode().strip()).retry()
+    assert finish(retry) is State.COMPLETED, retry.reason
+    assert (ran(mesh), retry.result()) == ({}, "on")

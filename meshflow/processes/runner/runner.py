@@ -460,7 +460,7 @@ class TaskRunner:
             TaskContext(name, dag_name, job.workflow, workflow_id, self._node_name),
         )
         del data
-        observer.record_versions(() if entry is None else [vars(task)])
+        observer.record_versions(() if entry is None else [_python_parts(task)])
         record = observer.end()
         self._has_signalled = client.has_signalled
         state, reason = _COMPLETED, ""
@@ -518,6 +518,11 @@ def _entry_for(
     from meshflow.processes.runner.receipt_entry import ReceiptEntry  # Few tasks need it.
 
     return ReceiptEntry(client, job, task, bundle, name, data)
+
+
+def _python_parts(task: BaseTask) -> dict[str, object]:
+    """The attributes whose packages can affect the result of a task. None of them reach a command."""
+    return vars(task) if task._command_reach() is None else {}
 
 
 def _plain_value(outcome: Outcome) -> bytes | None:
