@@ -1,6 +1,7 @@
 """Durations, sizes and points in time are written in the same way in Python, flags and settings."""
 
 import re
+import sys
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ import pytest
 
 from meshflow.cli.arguments import Quantity
 from meshflow.config import durations
-from meshflow.config.amounts import size_bytes
+from meshflow.config.amounts import count, size_bytes
 from meshflow.config.config import Config
 from meshflow.config.moments import moment
 from meshflow.config.settings import SECTIONS
@@ -38,6 +39,10 @@ def test_unclear_durations_are_refused(value: object) -> None:
 def test_an_age_needs_its_unit(value: object) -> None:
     with pytest.raises(ValueError, match="with its unit"):
         durations.seconds_with_unit(value)
+
+
+def test_huge_numbers_stay_a_way_to_say_no_limit() -> None:
+    assert durations.time_limit(sys.maxsize) == size_bytes(str(sys.maxsize)) == count(sys.maxsize) == sys.maxsize
 
 
 def test_a_wait_has_one_limit() -> None:
@@ -74,7 +79,7 @@ def test_a_start_is_the_next_such_time_and_tables_have_their_own_form() -> None:
 
 
 def test_every_flag_for_a_duration_or_a_size_takes_units() -> None:
-    read_later = {"--in", "--since", "--before", "--at", "--minutes"}
+    read_later = {"--in", "--since", "--before", "--at"}
     found = set()
     for typed, command in commands().items():
         for option in command.params:

@@ -29,6 +29,7 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]  # Older versions of 
 TIME = Quantity("time", durations.seconds)
 POSITIVE_TIME = Quantity("time", durations.positive_seconds)
 TIME_WITH_UNIT = Quantity("time", durations.seconds_with_unit)
+MINUTES = Quantity("time", lambda value: durations.seconds(value) / (60 if durations.seconds_of(str(value)) else 1))
 MEMORY = Quantity("size", amounts.memory_bytes)
 
 timeout_option = click.option(

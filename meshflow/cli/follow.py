@@ -105,8 +105,6 @@ def show_accepted(
     client: "Client", run: "RunHandle", summary: str, output: str, *, follow: bool, wait: bool, timeout: float | None
 ) -> None:
     """Show an accepted run, wait for its end if requested, and end the command. `summary` describes the event."""
-    from meshflow.protocol.records import State
-
     context = click.get_current_context()
     if output == "text":
         click.echo(run.id)

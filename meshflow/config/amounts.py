@@ -7,6 +7,7 @@ ValueError whose message follows the name and the value: "memory is 'lots', but 
 
 import math
 import re
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
@@ -35,22 +36,29 @@ def read(name: str, reader: Callable[[Any], T], value: object) -> T:
         raise UsageError(f"{name} is {value!r:.80}, {problem}") from None
 
 
-def is_number(value: Any, *, may_be_zero: bool = False) -> bool:
-    """Whether it is a number above 0."""
-    if type(value) is bool or not hasattr(value, "__float__") or hasattr(value, "__len__"):
-        return False
-    return bool(0 < value < MAX_AMOUNT or (may_be_zero and value == 0))
+def is_length(value: Any) -> bool:
+    """Whether it is a finite number, 0 or more."""
+    is_real = type(value) is not bool and hasattr(value, "__float__") and not hasattr(value, "__len__")
+    return is_real and bool(0 <= value <= sys.float_info.max)
+
+
+def is_number(value: Any) -> bool:
+    """Whether it is a number above 0 that a node could have."""
+    return is_length(value) and bool(0 < value < MAX_AMOUNT)
 
 
 def is_count(value: Any) -> bool:
     """Whether it is a whole number, 0 or more."""
-    is_index = hasattr(value, "__index__") and not hasattr(value, "__len__")
-    return type(value) is not bool and is_index and 0 <= int(value) < MAX_AMOUNT
+    return _is_whole(value) and 0 <= int(value) < MAX_AMOUNT
+
+
+def _is_whole(value: Any) -> bool:
+    return type(value) is not bool and hasattr(value, "__index__") and not hasattr(value, "__len__")
 
 
 def count(value: Any, least: int = 0) -> int:
     """A whole number."""
-    if not is_count(value) or value < least:
+    if not _is_whole(value) or value < least:
         raise ValueError(f"but must be a whole number, {least} or more")
     return int(value)
 
@@ -58,15 +66,19 @@ def count(value: Any, least: int = 0) -> int:
 def size_bytes(value: Any) -> int:
     """The bytes in a number or a text, 0 or more."""
     if isinstance(value, str) and (found := re.fullmatch(_SIZE, value.strip())):
-        value = float(found[1]) * 1024 ** " kmgtp".index((found[2] or " ").lower())
-    if not is_number(value, may_be_zero=True):
+        value = (int(found[1]) if found[1].isdecimal() else float(found[1])) * 1024 ** " kmgtp".index(
+            (found[2] or " ").lower()
+        )
+    if not is_length(value):
         raise ValueError('but must be a size such as "30 GB", "512MB" or "4Gi", or a number of bytes')
-    return math.ceil(float(value))
+    return value if type(value) is int else math.ceil(float(value))
 
 
 def memory_bytes(value: Any) -> int:
     """The same for the memory of a process."""
     size = size_bytes(value)
+    if size >= MAX_AMOUNT:
+        raise ValueError("which is more than any node has")
     if size < _MIN_MEMORY_BYTES:
         hint = f'did you mean "{size:g} {"GB" if size < 256 else "MB"}"?'
         raise ValueError(f"which is {size:g} bytes; {hint if str(value)[-1].isdigit() else 'the least is 1 MB'}")

@@ -398,7 +398,8 @@ def _flatten(content: Mapping[Any, Any], origin: Any, folder: Path) -> Iterator[
 def _with_one_underscore(name: str) -> Key | None:
     """The key for a variable such as `mesh_name`; `mesh__name` takes precedence over it. None: there is no such key."""
     section, _, word = name.partition("_")
-    known = section in SECTIONS and word in SECTIONS[section].__annotations__
+    field = "timeout_s" if word == "timeout" else word
+    known = section in SECTIONS and field in SECTIONS[section].__annotations__
     return (section, word) if known else None
 
 

@@ -69,19 +69,19 @@ batch:                      # for pools of batch jobs: meshflow up --slurm, or -
   submit: ''                # the three commands of a batch system other than Slurm
   list: ''
   cancel: ''
-  wait_s: 30.0              # how long tasks wait before they get a job
-  submit_s: 10.0            # pause between two jobs
-  poll_s: 60.0              # pause between two lists of the jobs
+  wait_s: 30s               # how long tasks wait before they get a job
+  submit_s: 10s             # pause between two jobs
+  poll_s: 60s               # pause between two lists of the jobs
   timeout: 60s              # time for each command
   max_pending: 4            # jobs of a pool that may wait in the batch system
 
 limits:
-  max_message_bytes: 67108864     # 64 MiB; the same on all nodes and clients
+  max_message_bytes: 64MiB        # the same on all nodes and clients
   max_queued_messages: 10000      # messages that wait for one peer
   max_connections: 4096           # connections to a node at the same time
   max_value_bytes: 0              # largest result of a task, pickled; 0: no limit
   max_shelf_bytes: 0              # memory for large results on a node; 0: a quarter of the memory
-  max_output_bytes: 10485760      # 10 MiB; output that is kept of one attempt
+  max_output_bytes: 10MiB         # output that is kept of one attempt
 
 cli:
   time_format: '%d/%m/%Y %H:%M:%S'

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, TypeAlias
 
-from meshflow.config.amounts import is_number, read
+from meshflow.config.amounts import is_length, read
 from meshflow.errors import UsageError
 
 Duration: TypeAlias = float | str | timedelta
@@ -57,7 +57,7 @@ def seconds(value: Any) -> float:
             value = float(value)
         except ValueError:
             value = seconds_of(value)
-    if not is_number(value, may_be_zero=True):
+    if not is_length(value):
         raise ValueError(f"but must be {EXPECTED}, or a number of seconds")
     return value if type(value) is int else float(value)
 

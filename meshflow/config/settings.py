@@ -18,6 +18,7 @@ from meshflow.config.eviction import POLICIES
 from meshflow.config.moments import TABLE_FORM
 from meshflow.config.notices import problems
 from meshflow.config.redaction import redact
+from meshflow.config.yes_no import parse_bool
 from meshflow.errors import ConfigLoadError
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -455,15 +456,15 @@ def _text(sourced: SourcedValue) -> str | None:
 
 
 def _integer(sourced: SourcedValue) -> int | None:
-    if sourced.is_text:
-        text = str(sourced.value).strip()
-        return int(text) if text.isdecimal() else None
-    return amounts.count(sourced.value) if amounts.is_count(sourced.value) else None
+    with suppress(ValueError):
+        return amounts.count(int(str(sourced.value)) if sourced.is_text else sourced.value)
+    return None
 
 
 def _switch(sourced: SourcedValue) -> bool | None:
-    words = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
-    return words.get(str(sourced.value).strip().lower())
+    with suppress(ValueError):
+        return parse_bool(sourced.value)
+    return None
 
 
 def _offers(sourced: SourcedValue) -> tuple[str, ...] | None:

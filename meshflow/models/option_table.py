@@ -10,9 +10,10 @@ from enum import Flag, auto
 from functools import cache
 from typing import Any, NamedTuple
 
-from meshflow.config.amounts import count, is_count, is_number, memory_bytes, named_amounts, read
+from meshflow.config.amounts import count, is_count, is_length, is_number, memory_bytes, named_amounts, read
 from meshflow.config.durations import positive_seconds, seconds, time_limit
 from meshflow.errors import UsageError
+from meshflow.protocol.resources import MAX_AMOUNT
 
 HERE, NODE = "here", "node"
 """The environments that are no paths."""
@@ -61,10 +62,14 @@ def _kind(is_valid: Callable[[Any], object], expected: str) -> Callable[[Any], A
 _text = _kind(lambda value: isinstance(value, str) and value, "a text that is not empty")
 _flag = _kind(lambda value: isinstance(value, bool), "True or False")
 _function = _kind(callable, "callable")
-_factor = _kind(lambda value: is_number(value) and value >= 1, "a factor, 1 or more")
+_factor = _kind(lambda value: isinstance(value, int | float) and is_length(value) and value >= 1, "a factor, 1 or more")
 _rank = _kind(lambda value: type(value) is not bool and isinstance(value, int), "a whole number")
 _cpus = _kind(is_number, "a number above 0, such as cpus=4")
 _gpus = _kind(is_count, "a whole number of devices, such as gpus=1")
+
+
+def _duration(value: object) -> float:
+    return min(positive_seconds(value), MAX_AMOUNT - 1)
 
 
 def _of_files(value: object) -> object:
@@ -100,7 +105,7 @@ OPTIONS = {
     "cpus": Option(_cpus, None, _ALL, is_per_element=True),
     "memory": Option(memory_bytes, None, _ALL, is_per_element=True),
     "gpus": Option(_gpus, None, _ALL, is_per_element=True),
-    "duration": Option(positive_seconds, None, _ALL, is_per_element=True),
+    "duration": Option(_duration, None, _ALL, is_per_element=True),
     "needs": Option(named_amounts, None, _ALL, is_per_element=True),
     "environment": Option(_environment, None, _ALL),
     "persist": Option(_flag, False, _IN_RUNS),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.arguments import MINUTES
 from meshflow.cli.base import command, hint, output_option
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing
@@ -38,7 +39,7 @@ _ONLY_HALF_BROKEN = [fault.value for fault in HALF_BROKEN_CELLS if fault not in 
 @command("chaos")
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed of all random choices.")
 @click.option("--rounds", type=click.IntRange(min=1), metavar="N", help="Number of failures.  [default: each once]")
-@click.option("--minutes", type=click.FloatRange(min=0), metavar="N", help="Start no new round after this time.")
+@click.option("--minutes", type=MINUTES, metavar="N", help="Start no new round after this time.")
 @click.option("--fault", "faults", multiple=True, type=click.Choice(_FAULTS), help="Only this failure (repeatable).")
 @click.option(
     "--victim", "victims", multiple=True, type=click.Choice(_VICTIMS), help="Only this kind of node (repeatable)."

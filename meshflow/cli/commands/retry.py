@@ -1,5 +1,7 @@
 """`meshflow retry`: runs the failed and changed tasks of a run again."""
 
+from typing import Any
+
 import click
 
 from meshflow.cli.arguments import keep_going_option, parse_pairs, remake_option
@@ -25,15 +27,11 @@ def retry(
     reference: str,
     pairs: tuple[str, ...],
     dry_run: bool,
-    same_code: bool,
-    again: tuple[str, ...],
-    keep_going: bool,
-    remake: bool,
     follow: bool,
     wait: bool,
     timeout: float | None,
-    rerun_at_most_once: bool,
     output: str,
+    **options: Any,
 ) -> None:
     """Run the tasks of RUN that did not complete or have changed, and all that depend on them, as a new run.
 
@@ -42,14 +40,7 @@ def retry(
     and why, and the id of the new run. All other tasks keep their results, and the data that they have stored.
     """
     with open_client() as client:
-        planned = client.run(reference).plan_retry(
-            parse_pairs(pairs),
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        planned = client.run(reference).plan_retry(parse_pairs(pairs), **options)
         if dry_run and output == "json":
             print_json(planned.document())
             return

@@ -63,11 +63,9 @@ def add(
     missed: str,
     no_overlap: bool,
     keep_data: bool,
-    keep_going: bool,
-    here: bool,
-    pool: str | None,
     environment: str | None,
     output: str,
+    **placement: Any,
 ) -> None:
     """Run WORKFLOW at all times that match CRON: minute, hour, day of month, month, day of week.
 
@@ -93,9 +91,7 @@ def add(
             missed=missed,
             overlaps=not no_overlap,
             variables=variables,
-            keep_going=keep_going,
-            here=here,
-            pool=pool,
+            **placement,
         )
     if output == "json":
         print_json(plan_document(plan))
@@ -135,11 +131,9 @@ def watch(
     existing: bool,
     max_parallel: int,
     keep_data: bool,
-    keep_going: bool,
-    here: bool,
-    pool: str | None,
     environment: str | None,
     output: str,
+    **placement: Any,
 ) -> None:
     """Run WORKFLOW once for each complete file that fits FILES. The placeholders become its arguments.
 
@@ -156,9 +150,7 @@ def watch(
         options: dict[str, Any] = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watched)}
         submission = load_submission(config, workflow, [*pairs, *more], environment=environment, **options)
     with open_client(config) as client:
-        plan = client.schedules.watch_packed(
-            watched, submission, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool
-        )
+        plan = client.schedules.watch_packed(watched, submission, existing=existing, variables=variables, **placement)
     if output == "json":
         print_json(plan_document(plan))
         return
