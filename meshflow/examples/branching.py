@@ -9,7 +9,8 @@ skipped, and t_join_me does not wait for it.
                               \\-> lane3_print_task -/     (lane 3 is skipped)
 """
 
-from meshflow.models import Action, Dag
+from meshflow import Action
+from meshflow.models import Dag
 from meshflow.tasks import PythonTask
 
 

@@ -10,7 +10,8 @@ otherwise large_number_task. The other task is skipped. Run this workflow a few 
 
 import random
 
-from meshflow.models import Action, Dag
+from meshflow import Action
+from meshflow.models import Dag
 from meshflow.tasks import PythonTask
 
 
