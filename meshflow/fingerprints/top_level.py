@@ -53,7 +53,7 @@ def _statements(file: str, *_state: int) -> tuple[Sequence[bytes], Sequence[str]
 def _lines_with_effect(source: bytes) -> list[bytes]:
     """All lines, if the source is not understood."""
     lines, parsed = source.splitlines(), outline.of_text(source)
-    if not parsed.is_understood:
+    if not parsed.summary.top_level and not parsed.is_understood:  # In this order, it is parsed only once.
         return lines
     found: list[bytes] = []
     end = 0  # Statements may share a line.
