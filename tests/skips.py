@@ -47,6 +47,7 @@ REMEDIES = {
     "small libraries": "make extras",
     "sshd": "apt install openssh-server openssh-client",
     "sshfs": "run as root, after apt install sshfs openssh-sftp-server",
+    "strace": "apt install strace",
     "systemd-analyze": "apt install systemd",
     "tcsh": "apt install tcsh",
     "test.test_concurrent_futures": "apt install libpython3.11-testsuite, or that of your version",

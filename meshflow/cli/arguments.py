@@ -60,6 +60,9 @@ environment_option = click.option(
     help="Packages for the tasks: a requirements file, a conda .yml, a folder, `here` (yours) or `node` (any).",
 )
 
+trace_option = click.option(
+    "--trace", is_flag=True, help="Run commands under strace, so that results depend on all that they open and start."
+)
 remake_option = click.option(
     "--remake", is_flag=True, help="Make kept results again that are of other versions of packages or programs."
 )

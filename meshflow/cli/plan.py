@@ -24,14 +24,21 @@ def plan_options(function: F) -> F:
     return dry_run(adopt(function))
 
 
-def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool, remake: bool = False) -> None:
+def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool, remake: bool, trace: bool) -> None:
     """Print the plan of a workflow. The command fails if one of its tasks would."""
     from meshflow.cli.output import print_json
     from meshflow.client.exit_codes import ExitCode
     from meshflow.client.planner import plan
+    from meshflow.protocol.graph import Placement
+    from meshflow.session.runs.placement import placed
     from meshflow.views.plan import Prospect
 
-    found = plan(submission, adopts=adopts, is_dry=is_dry, remake=remake)
+    found = plan(
+        placed(submission, Placement("", is_traced=True)) if trace else submission,
+        adopts=adopts,
+        is_dry=is_dry,
+        remake=remake,
+    )
     if output == "json":
         print_json(_document(found, is_dry=is_dry))
     else:

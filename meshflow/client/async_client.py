@@ -210,6 +210,7 @@ class AsyncClient:
         pool: str | None = None,
         environment: str | Path | None = None,
         remake: bool = False,
+        trace: bool = False,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload

@@ -275,6 +275,7 @@ class Client(Session):
         pool: str | None = None,
         environment: str | Path | None = None,
         remake: bool = False,
+        trace: bool = False,
     ) -> RunHandle: ...
 
     @overload
@@ -303,7 +304,7 @@ class Client(Session):
         With `here`, its tasks start in the current folder, and not in those of their nodes. With a `pool`, they run
         only in the batch jobs of this pool. `environment` is that of the tasks without their own, as in `NeedOptions`;
         its path starts in the current folder. With `remake`, kept results are made again if they were made with other
-        versions of packages or programs.
+        versions of packages or programs. With `trace`, commands run under `strace`, as with that option of steps.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -337,6 +338,7 @@ class Client(Session):
         pool: str | None = None,
         environment: str | Path | None = None,
         remake: bool = False,
+        trace: bool = False,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -347,7 +349,9 @@ class Client(Session):
         submission = find_and_pack(
             self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm, environment=environment
         )
-        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake)
+        return self.submit_packed(
+            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace
+        )
 
     def retry(
         self,

@@ -260,7 +260,8 @@ class _DagPlanner:
         receipt = StepReceipt(
             step, parts or {}, data, self._document, folder, Access.READ if self._is_dry else Access.FULL
         )
-        view = self._view._replace(stream=stream_named(random_streams.identity()))
+        is_traced = step._is_traced(self._definition.spec.forced)
+        view = self._view._replace(stream=stream_named(random_streams.identity()), is_traced=is_traced)
         verdict = Verdict("it does not have cache=True") if parts is None else receipt.check(view)
         profile = profile_of(self._definition.spec.profile_for(self._fold.tasks.shapes[number].payload))
         versions = () if verdict.receipt is None or profile.environment else verdict.receipt.versions
@@ -284,6 +285,9 @@ class _DagPlanner:
         self, number: int, step: Step, data: MultiTaskData, receipt: StepReceipt, reason: str, *, writes: bool
     ) -> Result | None:
         values = adoption.assumed_values(step)
+        if step._is_traced(self._definition.spec.forced):
+            self._findings[number] = Prospect.RUN, "it cannot be adopted, because it must be traced"
+            return None
         if values is None or not receipt.has_named_outputs:
             why = "its outputs have no names" if values is not None else "its result is more than its files"
             self._findings[number] = Prospect.RUN, f"it cannot be adopted, because {why}"

@@ -11,7 +11,7 @@ from typing import NamedTuple, assert_never
 from meshflow.dependencies import states
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion, stream_dependency
-from meshflow.protocol.dependencies import Dependency, Kind, changed_entries, decode, reason_of
+from meshflow.protocol.dependencies import TRACED, Dependency, Kind, changed_entries, decode, reason_of
 from meshflow.sources import program
 
 ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE, Kind.VARIABLE)
@@ -41,6 +41,8 @@ class View(NamedTuple):
     saved: Look
     document: Look
     runs: Look
+    is_traced: bool = False
+    """Whether only the result of a traced attempt will do."""
 
     def state_of(self, dependency: Dependency) -> str:
         """The current state of any dependency."""
@@ -91,11 +93,14 @@ def stream_named(identity: str) -> Look:
 
 def first_change(dependencies: Iterable[Dependency], view: View) -> str:
     """Why a result with these dependencies no longer holds; empty: it does."""
+    lacks_trace = view.is_traced
     for each in dependencies:
         state = view.state_of(each)
         if state != each.state:
             return reason_of(each, state, next(iter(changed_entries(each, state)), ""))
-    return ""
+        if each == TRACED:
+            lacks_trace = False
+    return "it was not traced" if lacks_trace else ""
 
 
 def differences(dependencies: Iterable[Dependency], view: View) -> dict[Dependency, str]:

@@ -230,7 +230,7 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
     if recording.is_traced and referenced.code:
-        recording.events.append(Dependency(Kind.UNKNOWN, "it has started a program without subprocess, so untraced"))
+        recording.events.append(Dependency(Kind.UNKNOWN, "a program that subprocess has not started is not traced"))
     if not os.path.isabs(folder) and (current := _current_folder()):
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():

@@ -124,7 +124,7 @@ class Observer:
             "os.rename": file_events.on_rename,
             "os.fork": self._on_fork,
             "os.system": lambda recording, frame, text: file_events.on_command(
-                recording, frame, "sh", ["sh", text], None, None
+                recording, frame, "sh", ["sh", "-c", text], None, None
             ),
             "subprocess.Popen": file_events.on_command,
         }
@@ -197,6 +197,7 @@ class Observer:
         """Let the programs of the running task run under `strace`."""
         wrap_popen(self._launch)
         self._current.is_traced = True
+        self._events.append(dependencies.TRACED)
         self._trace = Trace(self._current, os.fsdecode(self._path) or os.defpath)
         return self._trace
 

@@ -85,7 +85,6 @@ class Recording:
             self.events
             or self.has_programs
             or self.has_forks
-            or self.is_traced
             or self.patterns
             or self._referenced
             or self._initial_states

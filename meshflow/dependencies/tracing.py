@@ -9,15 +9,18 @@ Invariants:
 
 import inspect
 import os
+import shlex
 import shutil
 import stat
 import subprocess
+import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, wraps
 from pathlib import PurePath
 from typing import Any
 
+from meshflow.core.run import notes
 from meshflow.dependencies import commands, states, strace_log
 from meshflow.dependencies.named_files import is_file, read_text
 from meshflow.dependencies.paths import dependency_name, is_of_system
@@ -29,6 +32,7 @@ _LAUNCH = 'exec "$@"'
 _DELEGATING = ("docker", "podman", "apptainer", "singularity", "srun", "sbatch", "qsub", "bsub", "ssh", "systemd-run")
 """Other processes do the work of these programs, or they need privileges."""
 _PROBE_S = 30.0
+_NOTED_FILES, _LOGGED_FILES = 5, 1000
 
 
 class CannotTrace(WorkflowError):
@@ -104,8 +108,8 @@ class Trace:
         self._recording, self._path = recording, path
         self._logs = ""
         """The folder with a log for each command, whose first line is the folder in which it has started."""
-        self.undeclared: list[str] = []
-        """After `finish`: the files that they have read, except inputs, software and the code of the run."""
+        self._undeclared: list[str] = []
+        """The files that they have read, except inputs, software and the code of the run."""
 
     def prepare(self) -> None:
         """Be ready for programs, also for those of a forked process."""
@@ -154,11 +158,19 @@ class Trace:
         events, used = self._recording.events, [*self._dependencies(found)]
         declared = tuple(f"/{each.name}" for each in events if each.kind is Kind.INPUT)
         read = (each.name for each in used if each.kind is Kind.READ and each.name[0] == "/" and not each.detail)
-        self.undeclared = [path for path in read if not path.endswith(declared) and not _is_software(path)]
+        self._undeclared = [path for path in read if not path.endswith(declared) and not _is_software(path)]
         events += [*_problems(found), *used]
         here = os.path.join(os.getcwd(), "")
         if any(path.startswith(here) and dependency_name(path) and is_file(path) for path in found.relative):
             events.append(Dependency(Kind.CWD, os.getcwd()))
+
+    def report(self) -> str:
+        """After `finish`: the notes for the user. They name a few undeclared files; the log of the task has more."""
+        if len(self._undeclared) > _NOTED_FILES:
+            more = " ..." if len(self._undeclared) > _LOGGED_FILES else ""
+            print(f"undeclared files: {shlex.join(self._undeclared[:_LOGGED_FILES])}{more}", file=sys.stderr)
+        gaps = dict.fromkeys(each.name for each in self._recording.events if each.kind is Kind.UNKNOWN)
+        return "".join([*map(notes.UNDECLARED.note, self._undeclared[:_NOTED_FILES]), *map(notes.UNTRACED.note, gaps)])
 
     def _dependencies(self, found: strace_log.Accesses) -> Iterator[Dependency]:
         recording = self._recording

@@ -5,6 +5,7 @@ Lightflow may use a name like `timeout` for its own purpose, which must neither 
 """
 
 from dataclasses import dataclass, fields
+from enum import Enum
 from functools import lru_cache
 from typing import Any
 
@@ -43,6 +44,13 @@ def _options(subject: str, given: tuple[Any, ...]) -> JobOptions:
 @lru_cache(maxsize=64, typed=True)
 def _shared_options(*given: Any) -> JobOptions:
     return _options("", given)
+
+
+class Tracing(Enum):
+    """The option `trace`. A node that would ignore it cannot load this class."""
+
+    OFF = False
+    ON = True
 
 
 class TaskVariables(dict[str, str]):

@@ -5,7 +5,7 @@ pickle. The information that the mesh needs (queue, flags, retries) is sent sepa
 """
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, replace
 from enum import IntEnum
 from typing import Any, Protocol, Unpack
@@ -16,11 +16,12 @@ from meshflow.fingerprints.reach import Reach
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
-from meshflow.models.job_options import JobOption, JobOptions, validate_options
+from meshflow.models.job_options import JobOption, JobOptions, Tracing, validate_options
 from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
+from meshflow.protocol.dependencies import TRACE
 
 
 class TaskState(IntEnum):
@@ -63,7 +64,7 @@ _NOT_FINGERPRINTED = frozenset(
         *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
         *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
     )
-) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes"}
+) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes", "_trace"}
 
 
 class JobHandle(Protocol):
@@ -120,6 +121,7 @@ class BaseTask:
     _job_environment = ""
     _job_env: Mapping[str, str] = {}
     """The option `env` of a function."""
+    _trace: Tracing | None = None
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
@@ -392,6 +394,14 @@ class BaseTask:
     def reachable_values(self, datasets: Iterable[TaskData]) -> Sequence[object]:
         """The values among which may be paths that compiled code or a program opens unseen."""
         return (vars(self), *[[*each.data.values()] for each in datasets])
+
+    def _set_trace(self, trace: bool | None) -> None:
+        if trace is not None:
+            self._trace = Tracing(trace)
+
+    def _is_traced(self, forced: Collection[str]) -> bool:
+        """Whether its programs run under `strace`, in a dag with this `DagSpec.forced`."""
+        return TRACE in forced if self._trace is None else self._trace.value
 
     def _command_reach(self) -> Reach | None:
         """For a task that only runs programs: what gets to these. None: it runs Python of the user."""

@@ -36,6 +36,9 @@ PROGRAM = "program in "
 OTHER_VERSIONS = "/other versions"
 """Among the names of forced tasks: all tasks whose kept results were made with other versions than would run now."""
 
+TRACE = "/trace"
+"""Among the same: all tasks run their programs under `strace`, unless they say otherwise."""
+
 DIGITS = 24
 
 _PLAIN_BYTES = 1024
@@ -104,6 +107,10 @@ class Dependency(NamedTuple):
     """A key, or a path. Relative paths are in the snapshot of the run."""
     state: str = ""
     detail: str = ""
+
+
+TRACED = Dependency(Kind.EXISTS, "/", FOLDER, "traced")
+"""Marks the record of a traced attempt. It always holds, so a task that is not traced accepts such a result too."""
 
 
 class Record(NamedTuple):

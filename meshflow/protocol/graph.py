@@ -285,6 +285,8 @@ class Placement(NamedTuple):
     """Whether they start there, and not in the folders of their nodes."""
     pool: str = ""
     """The pool on whose nodes they run; empty: they run on any node."""
+    is_traced: bool = False
+    """Whether the programs of its tasks run under `strace`."""
 
 
 class WorkflowSpec(Struct, tag=83):

@@ -66,6 +66,7 @@ class DecoratedTask(WiredTask):
         keywords: Mapping[str, object],
         parents: Sequence[str],
         env: Mapping[str, object] | None = None,
+        trace: bool | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """In `arguments` and `keywords`, a `ValueOf` is the placeholder for the result of one of the `parents`. The
@@ -77,6 +78,7 @@ class DecoratedTask(WiredTask):
         self._arguments = tuple(arguments)
         self._keywords = dict(keywords)
         self._parents = tuple(parents)
+        self._set_trace(trace)
         if env:
             self._job_env = TaskVariables({name: str(env[name]) for name in sorted(env)})
 
@@ -137,12 +139,13 @@ class MappedTask(Mappable, DecoratedTask):
         parents: Sequence[str],
         splits: Sequence[str],
         env: Mapping[str, object] | None = None,
+        trace: bool | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """In `arguments`, a `Cell` is the placeholder for a part of the row. In `lists`, `arguments` and `keywords`, a
         `ValueOf` is the placeholder for the result of one of the `parents`. The parents in `splits` are only used in
         `lists`."""
-        super().__init__(name, function, arguments, keywords, parents, env, **options)
+        super().__init__(name, function, arguments, keywords, parents, env, trace, **options)
         self._lists = tuple(lists)
         self._splits = tuple(splits)
         self._row = ()
@@ -188,7 +191,7 @@ class TaskFunction(Generic[T]):
         self.name = _name_of(function) if name is None else name
         self.function = function
         self._options = named
-        read_options(f"task {self.name!r}", {"env": named.get("env")})
+        read_options(f"task {self.name!r}", {"env": named.get("env"), "trace": named.get("trace")})
         if options.get("inputs") or options.get("outputs") or options.get("log"):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
@@ -252,7 +255,7 @@ class TaskFunction(Generic[T]):
 
     def _task_options(self, wiring: Wiring) -> dict[str, Any]:
         options = with_defaults(wiring.defaults, self._options)
-        return {**task_options(options), "env": options.get("env")}
+        return {**task_options(options), "env": options.get("env"), "trace": options.get("trace")}
 
     def _record_call(self) -> Wiring:
         """The wiring of the running workflow function, which has noted the globals of this call."""

@@ -51,6 +51,7 @@ class StepOptions(TaskOptions, total=False):
     log: str | None
     volume: Volume | None
     copy_inputs: bool
+    trace: bool
 
 
 class ChangedOptions(StepOptions, total=False):

@@ -104,6 +104,7 @@ class Step(CallableStep):
         log: str | None = None,
         volume: Volume | None = None,
         copy_inputs: bool | None = None,
+        trace: bool | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """Describe the step.
@@ -121,6 +122,8 @@ class Step(CallableStep):
             log: A file for all that the step prints. It is copied to the volume also if the step fails.
             volume: The volume of the files. Inputs that an earlier step has made are found without it.
             copy_inputs: False: inputs on a folder volume are links, and the step must not change them.
+            trace: Run its programs under `strace`, so that its result depends on all that they open and start. None: as
+                the workflow or the submission says.
             **options: The options of `BaseTask`.
 
         Raises:
@@ -131,7 +134,7 @@ class Step(CallableStep):
         self._executor = None if executor is None else self._validate_executor(executor)
         self._own_env: dict[str, str] = {}
         files = {"inputs": inputs, "outputs": outputs, "log": log, "volume": volume, "copy_inputs": copy_inputs}
-        self._set_own_options({"env": env or None, **files, **named})
+        self._set_own_options({"env": env or None, "trace": trace, **files, **named})
 
     def _set_task_options(self, name: str, options: TaskOptions) -> None:
         super().__init__(name, **options)
@@ -154,8 +157,9 @@ class Step(CallableStep):
         if not isinstance(volume := options.get("volume"), Volume | None):
             raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
         for name, value in options.items():
-            if value is not None and name not in ("env", "inputs", "outputs", "log"):
+            if value is not None and name not in ("env", "inputs", "outputs", "log", "trace"):
                 setattr(self, f"_{name}", value)
+        self._set_trace(options.get("trace"))
         if twice := {*self._inputs.labels} & {*self._outputs.labels}:
             raise UsageError(f"task {self.name!r} has an input and an output named {min(twice)!r}; rename one")
         if self._log and (is_tree(log := self._log.name.text) or log in (each.text for each in self._outputs)):

@@ -14,6 +14,7 @@ from meshflow.cli.arguments import (
     remake_option,
     resource_options,
     timeout_option,
+    trace_option,
     workflow_arguments,
 )
 from meshflow.cli.base import command, load_config
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 @keep_going_option
 @environment_option
 @remake_option
+@trace_option
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @resource_options
@@ -52,6 +54,7 @@ def run(
     keep_going: bool,
     environment: str | None,
     remake: bool,
+    trace: bool,
     dry_run: bool,
     adopt: bool,
     slots: int | None,
@@ -76,7 +79,7 @@ def run(
     load = partial(load_submission, queue=queue, environment=environment, may_connect=False)
     if dry_run or adopt:
         submission = load(load_config(), workflow, [*pairs, *more])
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake)
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     resources["lowers_cpus"] = True
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
@@ -91,7 +94,7 @@ def run(
         if profile:  # At its end, Python would search the objects of the packages for garbage several times.
             gc.collect()
             rarely_collected.settle()
-        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going, remake)
+        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going, remake, trace)
     ctx.exit(code)
 
 
@@ -118,6 +121,7 @@ def _follow(
     timeout_s: float | None,
     keep_going: bool,
     remake: bool,
+    trace: bool,
 ) -> "ExitCode":
     """Run a workflow and show it until it ends.
 
@@ -142,7 +146,7 @@ def _follow(
             from meshflow.cli.lone_node import LoneNode
 
             check = LoneNode(client.mesh, submission).check
-        run = client.submit_packed(submission, keep_going=keep_going, remake=remake)
+        run = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace)
         try:
             return exit_code_for_state(
                 follow_run(

@@ -10,6 +10,7 @@ from meshflow.cli.arguments import (
     keep_going_option,
     placement_options,
     remake_option,
+    trace_option,
     workflow_arguments,
 )
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
@@ -24,6 +25,7 @@ from meshflow.cli.submission import load_submission
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @keep_going_option
 @remake_option
+@trace_option
 @placement_options
 @environment_option
 @plan_options
@@ -44,6 +46,7 @@ def submit(
     keep_data: bool,
     keep_going: bool,
     remake: bool,
+    trace: bool,
     here: bool,
     pool: str | None,
     environment: str | None,
@@ -78,11 +81,13 @@ def submit(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
     if dry_run or adopt:
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake)
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     with open_client(config) as client:
         began_at = time.time()
-        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake)
+        run = client.submit_packed(
+            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace
+        )
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
         summary = f"submitted {run.name}{starts}"
         if id is not None and run.record.created_at < began_at:

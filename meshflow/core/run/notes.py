@@ -30,8 +30,12 @@ FOLDER = Topic("tasks have used relative paths in ", "to start them in your fold
 CALL_FOLDER = Topic("calls have used relative paths in ", "to make them in your folder, use options(here=True)")
 """Calls have no run. Their processes print the sentence, and the client leaves out the repetitions."""
 VERSIONS = Topic("kept results were made with ", "to make them again, add --remake (remake=True)")
+UNDECLARED = Topic(
+    "traced commands have read undeclared files, such as ", "without trace, only inputs are sure to count"
+)
+UNTRACED = Topic("some results cannot be kept, because ", "give such tasks trace=False, and declare their inputs")
 
-_TOPICS = (FOLDER, VERSIONS)
+_TOPICS = (FOLDER, VERSIONS, UNDECLARED, UNTRACED)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 
 

@@ -94,7 +94,7 @@ class CacheEntry:
             recorded = [
                 each for each in dependencies.decode(cached.dependencies).dependencies if not key_inputs([each])
             ]
-            if first_change(recorded, view_of(self._client, self._job)):
+            if first_change(recorded, view_of(self._client, self._job, self._task)):
                 return None
             value = cached.value.inline if head is None else perform_steps(self._client.cache, read_parts(CACHE, head))
             if value is None or not _restore_files(recorded):
@@ -177,11 +177,11 @@ def with_versions(kept: Outcome | None, job: DagJob) -> Outcome | None:
     return None if OTHER_VERSIONS in job.forced else replace(kept, reason=kept.reason + notes)
 
 
-def view_of(client: TaskClient, job: DagJob, read: Callable[[str], Answer] | None = None) -> View:
+def view_of(client: TaskClient, job: DagJob, task: BaseTask, read: Callable[[str], Answer] | None = None) -> View:
     """What the running task finds. `read` gives a key of the document; None: the store is asked each time."""
     run = workflow_of(job.attempt.run)
     read = read or (lambda key: client.ask(GetField(run, "data", key)))
-    view = own_view(CodeVersion.active())
+    view = own_view(CodeVersion.active())._replace(is_traced=task._is_traced(job.forced))
     return view._replace(document=lambda each: dependencies.get_dependency(each.name, read(each.name)).state)
 
 
@@ -215,7 +215,7 @@ def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: Mult
         if not isinstance(found, bytes):
             return None
         end = wire.decode(TaskEnded, found)
-        recorded, view = dependencies.decode(end.dependencies).dependencies, view_of(client, job)
+        recorded, view = dependencies.decode(end.dependencies).dependencies, view_of(client, job, task)
         if key_inputs(recorded):
             from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
 

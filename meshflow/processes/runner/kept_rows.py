@@ -20,7 +20,7 @@ from meshflow.processes.runner.cache_client import version_notes, view_of
 from meshflow.processes.runner.inputs import input_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.processes.runner.receipt_entry import outcome_of
-from meshflow.protocol.dependencies import get_dependency
+from meshflow.protocol.dependencies import TRACE, get_dependency
 from meshflow.protocol.graph import instance_name
 from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.records import TaskEnded, Value
@@ -45,7 +45,7 @@ def kept_rows(
 ) -> tuple[TaskEnded, ...]:
     """The ends of instances, each with the number of its row as its `task`."""
     parts, shared = bundle.receipt_parts(job.name), _shared_inputs(job, step)
-    is_simple = step.has_declared_inputs_only and not random_streams.code_streams and not job.forced
+    is_simple = step.has_declared_inputs_only and not random_streams.code_streams and {*job.forced} <= {TRACE}
     if parts is None or shared is None or len(rows) < _MIN_ROWS or not is_simple or any(row.blob for row in rows):
         return ()
     finder = _Finder(client, shared, step, bundle)
@@ -83,7 +83,7 @@ class _Finder:
         self._parts, self._folder = bundle.receipt_parts(job.name) or {}, bundle.script_folder
         self._run, self._dag = workflow_of(job.attempt.run), dag_run_name(job.attempt.run)
         self._answer: Callable[[str], Answer] = cache(lambda key: client.ask(GetField(self._run, "data", key)))
-        view = view_of(client, job, self._answer)
+        view = view_of(client, job, step, self._answer)
         self._view = view._replace(files=cache(view.files))
         self._store = DataStoreDocument(self._read, self._run)
 

@@ -58,7 +58,7 @@ class ReceiptEntry:
         with suppress(MeshflowError, OSError):
             reads = [each for each in observer.events if each.kind is Kind.GET]
             with observer.paused():
-                verdict = receipt.check(view_of(self._client, self._job))
+                verdict = receipt.check(view_of(self._client, self._job, self._step))
                 if verdict.receipt is None and receipt.has_named_outputs:
                     return None
                 if verdict.receipt is None or verdict.result is None:  # The volume may be for reading only.

@@ -33,6 +33,7 @@ import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.tracing import NoTracer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter import misfit
@@ -392,7 +393,8 @@ class TaskRunner:
         outcome = replace(outcome, error=pickle_for_log(exc))
         if self._running is None:
             return replace(outcome, is_unloadable=misfit.cannot_load(exc))
-        return replace(outcome, is_unloadable=not self._running.at_most_once and misfit.misses_package(exc))
+        is_of_host = isinstance(exc, NoTracer) or misfit.misses_package(exc)
+        return replace(outcome, is_unloadable=is_of_host and not self._running.at_most_once)
 
     def _clean_up(self, took_s: float) -> bool:
         """Report what the user's code has imported and printed. Returns whether the process can take no further job."""
@@ -451,6 +453,7 @@ class TaskRunner:
             return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
+        trace = observer.trace() if task._is_traced(job.forced) else None
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
         action, raised = task._run_with_callbacks(
@@ -466,6 +469,8 @@ class TaskRunner:
         state, reason = _COMPLETED, ""
         if raised is not None:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
+        if trace is not None:
+            reason += trace.report()
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)

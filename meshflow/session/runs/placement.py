@@ -1,4 +1,4 @@
-"""Where the tasks of a run start: in the folder of their user, and on the nodes of one pool.
+"""Where the tasks of a run start: in the folder of their user, on the nodes of one pool, and under `strace`.
 
 The nodes of a pool serve a second queue for each of theirs, which nobody else serves (`pools.own_queue`). So owners and
 nodes need not know that a run has chosen a pool.
@@ -14,7 +14,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import POOLS
 from meshflow.packing.bundles import bound_to_folder
 from meshflow.packing.submission import Submission
-from meshflow.protocol.dependencies import OTHER_VERSIONS
+from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
 from meshflow.protocol.pools import Pool, own_queue, pools_in
 from meshflow.protocol.profile import profile_of
@@ -36,6 +36,8 @@ def placed(submission: Submission, placement: Placement) -> Submission:
         dags = {name: _in_folder(dag, placement.folder) for name, dag in dags.items()}
     if placement.pool:
         dags = {name: _in_pool(dag, placement.pool) for name, dag in dags.items()}
+    if placement.is_traced:
+        dags = _forcing(dags, TRACE)
     return dataclasses.replace(submission, spec=replace(submission.spec, placement=placement), dags=dags)
 
 
@@ -57,10 +59,11 @@ def remaking(submission: Submission, mesh: Mesh) -> Submission:
     if submission.has_parts:
         raise UsageError("a flow of flows packs its flows only when it runs; use --remake on each of them")
     refuse_older_nodes(mesh, "--remake")
-    dags = {
-        name: replace(dag, spec=replace(dag.spec, forced=(OTHER_VERSIONS,))) for name, dag in submission.dags.items()
-    }
-    return dataclasses.replace(submission, dags=dags)
+    return dataclasses.replace(submission, dags=_forcing(submission.dags, OTHER_VERSIONS))
+
+
+def _forcing(dags: dict[str, DagDefinition], word: str) -> dict[str, DagDefinition]:
+    return {name: replace(dag, spec=replace(dag.spec, forced=(*dag.spec.forced, word))) for name, dag in dags.items()}
 
 
 def refuse_older_nodes(mesh: Mesh, options: str) -> None:
@@ -108,6 +111,8 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
     name, members = submission.spec.name, mesh.living()
     if placement.is_here and not placement.folder:
         raise UsageError(f"workflow {name!r} cannot start here, because the current folder no longer exists")
+    if placement.is_traced:
+        refuse_older_nodes(mesh, "--trace")
     if (placement.is_here or placement.pool) and (submission.has_parts or is_schedule):
         refuse_older_nodes(mesh, "--here and --pool")
     if not placement.pool and sum(len(each.pools) for each in members) < 2:

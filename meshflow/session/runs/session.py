@@ -141,6 +141,7 @@ class Session:
         here: bool = False,
         pool: str | None = None,
         remake: bool = False,
+        trace: bool = False,
     ) -> RunHandle:
         """Submit a packed workflow, to start at once or at the time `at`. The options are those of `Client.submit`.
 
@@ -163,7 +164,7 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
-        placement = Placement(current_folder(), bool(here), pool or "")
+        placement = Placement(current_folder(), bool(here), pool or "", bool(trace))
         check_placement(submission, placement, self.mesh)
         if submission.environments.locks:
             refuse_old_nodes(self.mesh)
