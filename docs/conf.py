@@ -46,6 +46,7 @@ INTERNAL = """
     cache_inputs call calling check_known check_order connections declared_inputs
     describe document_form ended ended_as ending epoch fingerprint_parts flow_env flow_image follows from_json give_to
     give_up gives has_files has_free_name has_parts is_observed is_of is_redacted_default kinds label_parts labelled
+    keep_notebook shared_mesh
     listen listeners load_script loop made_of make_dag make_dags mark_shared mesh narrow of_function options_here owner
     pack parts perform record_end reduce_in_payload renamed resolved_options result_names returns_result save_notebook
     session set_cached set_exception set_result ship shipped shown snapshot spec splits staged_bytes submit_packed

@@ -146,7 +146,7 @@ class _Computation:
         if (stamps := self._stamps(key, task, data)) is not None and self._unseen.isdisjoint(stamps):
             with suppress(PickleFailed):
                 future = self._call(key, task, data, stamps)
-                future.when_made(partial(self._on_made, key, future, answer, run_here))
+                future._when_made(partial(self._on_made, key, future, answer, run_here))
                 return answer
         run_here()
         return answer
@@ -170,7 +170,7 @@ class _Computation:
         scope = self._scopes[self._homes.get(key, NO_NODE)]
         future = scope.submit(NamedFunction(self._run, key_split(key)), task, here, held, stamps)
         if key in self._plan.wanted:
-            future.want()
+            future._want()
         self.pending.add(future)
         return future
 
@@ -221,7 +221,7 @@ def _end(answer: Future[Any], key: Any, value: object, worker: str) -> None:
 def _want(values: Sequence[object]) -> None:
     for value in values:
         if type(value) is _OnNode:
-            value.future.want()
+            value.future._want()
 
 
 def _value(value: Any) -> Any:

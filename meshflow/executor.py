@@ -286,7 +286,7 @@ class _Pool:
         with self._lock:
             self.check()
             self._pending[future.call] = future
-        future.when_done(self._ended)
+        future._when_done(self._ended)
 
     def send(self, calls: Sequence[Call], code: bytes) -> None:
         """Send calls."""
@@ -301,7 +301,7 @@ class _Pool:
             self._forget(calls)
             raise
         for future in accepted:
-            future.when_done(self._ended)
+            future._when_done(self._ended)
 
     def cancel(self, calls: Sequence[Call]) -> None:
         """End calls, even if they run."""

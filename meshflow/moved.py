@@ -639,8 +639,18 @@ def stored_as(module: str, name: str = "") -> Callable[[T], T]:
     return keep
 
 
-class FormerName(property):
-    """An attribute that was renamed."""
+class FormerName:
+    """An attribute that was renamed. Unlike with a property, an instance may have its own one of this name."""
+
+    def __init__(self, former: str, current: str) -> None:
+        self._former, self._current = former, current
+        self.__doc__ = f"The former name of `{current}`."
+
+    def __get__(self, instance: object, owner: type) -> object:
+        if instance is None:
+            return self
+        warnings.warn(f"{owner.__name__}.{self._former} is deprecated; use {self._current}", DeprecationWarning, 2)
+        return attrgetter(self._current)(instance)
 
 
 def former_names(**names: str) -> Callable[[T], T]:
@@ -649,7 +659,7 @@ def former_names(**names: str) -> Callable[[T], T]:
 
     def add(cls: Any) -> Any:
         for former, current in names.items():
-            setattr(cls, former, FormerName(attrgetter(current), doc=f"The former name of `{current}`."))
+            setattr(cls, former, FormerName(former, current))
         return cls
 
     return add

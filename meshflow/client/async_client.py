@@ -16,6 +16,7 @@ Invariants:
 import asyncio
 import contextvars
 import inspect
+import warnings
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -388,14 +389,21 @@ class AsyncClient:
                     yield update
 
     async def listen(
-        self, subscribe: Callable[[Mesh], Subscription], timeout_s: float | None = None
+        self,
+        subscribe: Callable[[Mesh], Subscription] | None = None,
+        timeout_s: float | None = None,
+        *,
+        start: Any = None,
     ) -> AsyncGenerator[RunUpdate, None]:
         """The updates of the subscription that `subscribe` returns. It lives in the loop of this client until the
-        generator is closed.
+        generator is closed. `start` is the former name of `subscribe`.
 
         Raises:
             TimeoutError: there is no end after this number of seconds.
         """
+        if subscribe is None:
+            warnings.warn("AsyncClient.listen(start=) is deprecated; use subscribe=", DeprecationWarning, stacklevel=2)
+            subscribe = start
         loop = self.connections.loop()
         until = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
         subscription, is_done = subscribe(cast(Mesh, loop)), False

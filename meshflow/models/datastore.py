@@ -19,6 +19,7 @@ from typing import Any
 
 from meshflow.errors import DataStoreDecodeUnknownType, DataStoreKeyError, DataStoreValueError, PickleFailed
 from meshflow.ids import RunId
+from meshflow.moved import former_names
 from meshflow.pickling import run_data
 from meshflow.protocol import wire
 from meshflow.protocol.requests import (
@@ -57,6 +58,7 @@ class DataStoreDocumentSection(StrEnum):
     """Provenance: who ran what, when and where."""
 
 
+@former_names(keep_notebook="save_notebook")
 class DataStoreDocument:
     """The `store` argument of every task and callback. Keys are dotted paths: `sample.spectra`.
 

@@ -380,7 +380,7 @@ class BaseTask:
         either."""
         return self.fingerprint_parts()
 
-    def pin_values(self, shared: dict[str, Any]) -> Callable[[], None] | None:
+    def pin_values(self, states: dict[str, Any]) -> Callable[[], None] | None:
         """For a task that is called in a workflow function: see `WiredTask`."""
         return None
 

@@ -33,23 +33,23 @@ class WiredTask(BaseTask):
             found.pop(name, None)
         return {name: map_leaves(value, by_position) if positions else value for name, value in found.items()}
 
-    def pin_values(self, shared: dict[str, Any]) -> Callable[[], None] | None:
+    def pin_values(self, states: dict[str, Any]) -> Callable[[], None] | None:
         """Note the values of its call as they are now. Returns the function that gives them back to it; None: they
-        cannot change. `shared` is the same for all tasks of a workflow function."""
+        cannot change. `states` is the same for all tasks of a workflow function."""
         from meshflow.tasks.call_values import States  # Task processes do not need it.
 
-        states: States = shared.get("states") or shared.setdefault("states", States())
+        known: States = states.get("known") or states.setdefault("known", States())
         own, keywords = vars(self), self._keywords
         places: list[tuple[str, Any, Any]] = [
             *((name, at, each) for name in ("_arguments", "_lists") for at, each in enumerate(own.get(name, ()))),
             *(("_keywords", name, each) for name, each in keywords.items()),
             ("_function", None, own.get("_function")),
         ]
-        pinned = [(*place, state) for place in places if (state := states.of(place[2]))]
+        pinned = [(*place, state) for place in places if (state := known.of(place[2]))]
 
         def restore() -> None:
             for name, key, value, state in pinned:
-                if (earlier := states.as_it_was(value, state)) is value:
+                if (earlier := known.as_it_was(value, state)) is value:
                     continue
                 if name == "_keywords":
                     earlier = {**own[name], key: earlier}

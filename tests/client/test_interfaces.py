@@ -5,6 +5,7 @@ import inspect
 import pydoc
 from collections.abc import Iterator
 from concurrent.futures import Future
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from meshflow.client.client import Client, PageClient
 from meshflow.client.schedules import Schedules
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.moved import FormerName
 from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture
 from meshflow.session.calls.calls import CallScope
 from meshflow.session.calls.future import CallFuture
@@ -33,8 +35,12 @@ PAIRS = [
 NEVER_BLOCK = {"cancel", "describe", "follow", "handle", "options", "submit"}
 
 
+def is_former(owner: object, name: str) -> bool:
+    return isinstance(inspect.getattr_static(owner, name), FormerName)
+
+
 def public(owner: object) -> set[str]:
-    return {name for name in dir(owner) if not name.startswith("_")}
+    return {name for name in dir(owner) if not name.startswith("_") and not is_former(owner, name)}
 
 
 def parameters(function: Any) -> list[tuple[object, ...]]:
@@ -67,7 +73,6 @@ def test_instances_have_no_further_attributes(client: Client) -> None:
 
 def test_an_async_future_has_all_that_a_caller_uses() -> None:
     for_producers = {"abandon", "set_cached", "set_running_or_notify_cancel"}
-    for_producers |= {"set_fetched", "set_held", "want", "when_here", "when_made"}
     assert public(CallFuture) - public(AsyncFuture) == for_producers
     assert issubclass(AsyncFuture, asyncio.Future)
     assert issubclass(CallFuture, Future)
@@ -95,8 +100,41 @@ def test_a_subclass_of_client_gets_a_working_client_of_a_page() -> None:
     assert repr(Own("http://127.0.0.1")) == repr(Client("http://127.0.0.1")) == "<PageClient of 127.0.0.1>"
 
 
-def test_names_of_the_first_release_still_work(client: Client) -> None:
-    old: Any = client
-    assert (old.told(), old.listen(), old.shared_mesh) == (client.describe(), client.mesh, client.connections.shared)
-    with pytest.raises(AttributeError, match="nothing"):
-        _ = old.nothing
+def former(owner: object, name: str, advice: str) -> Any:
+    with pytest.warns(DeprecationWarning, match=rf"\.{name} is deprecated; use {advice}$") as caught:
+        found = getattr(owner, name)
+    assert [each.filename for each in caught] == [__file__]
+    return found
+
+
+def test_names_of_the_first_release_work_with_a_warning(client: Client) -> None:
+    assert former(client, "told", "describe")() == client.describe()
+    assert former(client, "listen", "connections.dedicated")() is client.mesh
+    assert former(client, "shared_mesh", "connections.shared") is client.connections.shared
+    assert former(client, "loop", "connections.loop") == client.connections.loop
+    assert former(client, "ending", "connections.wait_in_loop")("0" * 24) is None, "this thread listens itself"
+
+
+def test_a_program_may_use_a_former_name_for_its_own_attribute(client: Any) -> None:
+    client.loop = "its own"
+    assert client.loop == "its own"
+
+
+def test_a_document_keeps_a_notebook_by_the_former_name() -> None:
+    requests: list[Any] = []
+    document = DataStoreDocument(requests.append, "0" * 24)
+    former(document, "keep_notebook", "save_notebook")("main", "plot", b"cells")
+    document.save_notebook("main", "plot", b"cells")
+    assert requests == [requests[1], requests[1]]
+
+
+def test_an_async_client_listens_by_the_former_keyword() -> None:
+    class Reached(Exception):
+        pass
+
+    def start(mesh: object) -> Any:
+        raise Reached(mesh)
+
+    client = SimpleNamespace(connections=SimpleNamespace(loop=lambda: "the loop"))
+    with pytest.warns(DeprecationWarning, match="use subscribe="), pytest.raises(Reached, match="the loop"):
+        asyncio.run(anext(AsyncClient.listen(client, start=start)))

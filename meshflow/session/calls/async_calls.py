@@ -44,7 +44,7 @@ class AsyncFuture(CallStatus, asyncio.Future[T], Generic[T]):
     """As callbacks, but called at once by the code that ends the future."""
     is_observed = False
     """Whether `gather` or another call handles its error, so that asyncio need not warn of it."""
-    is_held = False
+    _is_held = False
     """Whether it has ended without its result, which its source gets."""
 
     @property
@@ -58,28 +58,28 @@ class AsyncFuture(CallStatus, asyncio.Future[T], Generic[T]):
         return self.source.is_cached
 
     @property
-    def held(self) -> Any:
+    def _held(self) -> Any:
         """The result, while it is on a node and not here."""
-        return self.source.held
+        return self.source._held
 
     def result(self) -> T:
         """The result of the call. While it comes from its node, this blocks the loop; `await` does not."""
-        result: T = self.source.result() if self.is_held else super().result()
+        result: T = self.source.result() if self._is_held else super().result()
         return result
 
     def exception(self) -> BaseException | None:
         """The error of the call, or of fetching its result."""
-        return self.source.exception() if self.is_held else super().exception()
+        return self.source.exception() if self._is_held else super().exception()
 
     def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
         """Call `fn` with this future when the call has ended, and its result is here."""
         self.source.call.is_wanted = True
-        if self.is_held and self.source.held is not None:
-            self.source.when_here(partial(_call_in, self.get_loop(), partial(fn, self), context))
+        if self._is_held and self.source._held is not None:
+            self.source._when_here(partial(_call_in, self.get_loop(), partial(fn, self), context))
         else:
             super().add_done_callback(fn, context=context)
 
-    def when_done(self, then: Callable[[Self], object]) -> None:
+    def _when_done(self, then: Callable[[Self], object]) -> None:
         """As `add_done_callback`, for code that does not read the result."""
         super().add_done_callback(then)
 
@@ -87,7 +87,7 @@ class AsyncFuture(CallStatus, asyncio.Future[T], Generic[T]):
         if not self.done():
             self.source.call.is_wanted = True
             yield from super().__await__()
-        if self.is_held and self.source.held is not None:
+        if self._is_held and self.source._held is not None:
             is_here = asyncio.Event()
             self.add_done_callback(lambda _: is_here.set())
             yield from is_here.wait().__await__()
@@ -131,13 +131,13 @@ class _Source(CallFuture[Any]):
 
     def update_mirror(self) -> None:
         """Called in the loop. Afterwards there is no cycle that would keep the result in memory."""
-        mirror, self.mirror, is_held, error = self.mirror, None, self.held is not None, self._exception
+        mirror, self.mirror, is_held, error = self.mirror, None, self._held is not None, self._exception
         if mirror is None or mirror.done():
             return
         if self._state != FINISHED:
             asyncio.Future.cancel(mirror)
         elif error is None or is_held:
-            mirror.is_held = is_held
+            mirror._is_held = is_held
             mirror.set_result(self._result)
         else:
             if isinstance(error, StopIteration):  # A coroutine would take this error for its own end.
@@ -274,14 +274,14 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         return rebuild(list(await asyncio.gather(*awaited, return_exceptions=return_exceptions)))
     _observe(awaited)
     for future in awaited:
-        future.source.want()
+        future.source._want()
     try:
         async with aclosing(as_completed(awaited)) as completed:
             async for future in completed:
                 if not return_exceptions and (future.cancelled() or future.exception() is not None):
                     awaited = [future]
                     break
-        if held := [future for future in awaited if future.is_held and future.held is not None]:
+        if held := [future for future in awaited if future._is_held and future._held is not None]:
             await asyncio.gather(*held, return_exceptions=True)
     except BaseException:
         for future in awaited:

@@ -656,8 +656,8 @@ def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
 def want_all(wanted: Iterable[Any]) -> None:
     """Let the results of these futures come to the program as soon as they exist, side by side."""
     for future in wanted:
-        if isinstance(future, CallFuture) and (future.held is not None or not future.call.is_wanted):
-            future.want()
+        if isinstance(future, CallFuture) and (future._held is not None or not future.call.is_wanted):
+            future._want()
 
 
 def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) -> list[Any]:
@@ -670,7 +670,7 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
 
 
 def _result_or_error(future: Any) -> Any:
-    if getattr(future, "held", None) is not None:
+    if getattr(future, "_held", None) is not None:
         with suppress(Exception):  # The future keeps it.
             future.result()
     error = future.exception()
@@ -745,4 +745,4 @@ def trace_calls(verb: str, traced: Sequence[Any], since_ns: int) -> None:
                 span.end()
 
     for future in traced:
-        future.when_done(ended)
+        future._when_done(ended)

@@ -106,7 +106,7 @@ class DeferredCalls:
             self._remaining[deferred] = len(futures)
         for future in futures:
             if isinstance(future, CallFuture):
-                future.when_made(partial(self._on_made, deferred, send, future))
+                future._when_made(partial(self._on_made, deferred, send, future))
             else:
                 future.add_done_callback(partial(self._on_done, deferred, send))
 
@@ -125,7 +125,7 @@ class DeferredCalls:
         if held is None or deferred.may_refer_to(held, future.owner):
             self._on_done(deferred, send, future, held)
         else:
-            future.when_here(partial(self._on_done, deferred, send, future))
+            future._when_here(partial(self._on_done, deferred, send, future))
 
     def _on_done(
         self, deferred: DeferredCall, send: Callable[[], None], future: Any, held: "HeldResult | None" = None

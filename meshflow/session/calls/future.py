@@ -51,7 +51,7 @@ class CallStatus:
             return "was cancelled"
         if self._exception is not None:
             return f"raised {type(self._exception).__name__}"
-        if (held := self.held) is not None:
+        if (held := self._held) is not None:
             return f"returned {held.reference.value.size_bytes:,} bytes, which are on a node"
         return f"returned {type(self._result).__name__}"
 
@@ -65,7 +65,7 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
 
     is_cached: bool = False
     """Whether this is the stored result of an earlier call (`cache=True`)."""
-    held: "HeldResult | None" = None
+    _held: "HeldResult | None" = None
     """The result, while it is on a node and not here."""
     _dependents: "list[Callable[[HeldResult | None], object]] | None" = None
 
@@ -105,7 +105,7 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         already ended."""
         if not super().cancel():
             return False
-        self.call.is_cancelled, self.call.inputs, self.held = True, (), None
+        self.call.is_cancelled, self.call.inputs, self._held = True, (), None
         with self._condition:
             if self._state == CANCELLED:  # Otherwise it was already cancelled, and waiting threads were informed.
                 self.set_running_or_notify_cancel()
@@ -123,7 +123,7 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
             CancelledError: the call was cancelled.
             Any exception that the call raised.
         """
-        if self._state != FINISHED or self.held is not None or self._exception is not None:  # In this order.
+        if self._state != FINISHED or self._held is not None or self._exception is not None:  # In this order.
             __tracebackhide__ = True  # Users of notebooks look for their own lines.
             self.call.is_wanted = True
             if timeout is None and self._state == PENDING:
@@ -141,13 +141,13 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         return result
 
     def _fetch(self, timeout_s: float | None = None) -> None:
-        if (held := self.held) is not None:
+        if (held := self._held) is not None:
             held.owner.wait(held, timeout_s)
 
-    def want(self) -> None:
+    def _want(self) -> None:
         """Let the result come to the program as soon as it exists."""
         self.call.is_wanted = True
-        if (held := self.held) is not None:
+        if (held := self._held) is not None:
             held.owner.ask(held)
 
     def add_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
@@ -157,37 +157,37 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
             self._fetch()
         super().add_done_callback(fn)
 
-    def when_done(self, then: Callable[[Future[T]], object]) -> None:
+    def _when_done(self, then: Callable[[Future[T]], object]) -> None:
         """As `add_done_callback`, for code that does not read the result."""
         super().add_done_callback(then)
 
-    def when_here(self, then: Callable[[], object]) -> None:
+    def _when_here(self, then: Callable[[], object]) -> None:
         """As `add_done_callback`, but this never waits."""
         self.call.is_wanted = True
-        self.when_done(lambda _: then() if (held := self.held) is None else held.owner.ask(held, then))
+        self._when_done(lambda _: then() if (held := self._held) is None else held.owner.ask(held, then))
 
-    def when_made(self, then: "Callable[[HeldResult | None], object]") -> None:
+    def _when_made(self, then: "Callable[[HeldResult | None], object]") -> None:
         """Call `then` with the result as soon as it is on a node; or with None when the future has ended otherwise."""
         with self._condition:
-            held, is_first = self.held, self._dependents is None
+            held, is_first = self._held, self._dependents is None
             if is_waiting := held is None and self._state not in (FINISHED, CANCELLED, CANCELLED_AND_NOTIFIED):
                 self._dependents = self._dependents or []
                 self._dependents.append(then)
         if not is_waiting:
             then(held)
         elif is_first:
-            self.when_done(_tell_dependents)
+            self._when_done(_tell_dependents)
 
-    def set_held(self, held: "HeldResult") -> None:
+    def _set_held(self, held: "HeldResult") -> None:
         """The call has returned a result that stays on its node. The future may end later."""
         with self._condition:
-            self.held = held
+            self._held = held
         _tell_dependents(self)
 
-    def set_fetched(self, is_result: bool, value: Any) -> None:
+    def _set_fetched(self, is_result: bool, value: Any) -> None:
         """The `held` result is here, or the error that it cannot be had."""
         self._result, self._exception = (value, None) if is_result else (None, value)
-        self.held = None
+        self._held = None
 
     def set_result(self, result: T) -> None:
         """The call returned."""
@@ -216,6 +216,6 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
 
 def _tell_dependents(future: Any) -> None:
     with future._condition:
-        dependents, future._dependents, held = future._dependents, None, future.held
+        dependents, future._dependents, held = future._dependents, None, future._held
     for then in dependents or ():
         then(held)

@@ -201,10 +201,10 @@ class HeldResults:
             holder is not None and holder.is_guest and held.work_s > _GUEST_WORK_S
         )
         is_heavy = result.reference.recipe_bytes > max(_RECIPE_BYTES, _RECIPE_FACTOR * held.value.size_bytes)
-        may_stay = hasattr(mark, "set_held") and not (is_near or is_precious or is_heavy)
+        may_stay = hasattr(mark, "_set_held") and not (is_near or is_precious or is_heavy)
         if may_stay:
             result.future = ref(mark)
-            mark.set_held(result)
+            mark._set_held(result)
         if may_stay and not (call.is_wanted or result.is_asked):
             settle(call, True, None)
         else:
@@ -316,7 +316,7 @@ class HeldResults:
         result.outcome = is_result, value
         self._asked.discard(result)
         if (future := result.future()) is not None:
-            future.set_fetched(is_result, value)
+            future._set_fetched(is_result, value)
         self._deliveries += result.callbacks
         result.callbacks.clear()
         result.arrived.set()

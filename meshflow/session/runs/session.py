@@ -7,13 +7,13 @@ import random
 import time
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from operator import attrgetter
 from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
+from meshflow.moved import former_names
 from meshflow.protocol.graph import Placement
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
@@ -36,20 +36,18 @@ _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000
 """The number of the newest runs that are searched for a similar name."""
 
-_FORMER_NAMES = {
-    "ending": "connections.wait_in_loop",
-    "listen": "connections.dedicated",
-    "loop": "connections.loop",
-    "shared_mesh": "connections.shared",
-    "told": "describe",
-}
-"""The attributes of version 0.1.0 that have moved. They work, but are not listed."""
-
 shared_clients: "dict[tuple[int, str | None], Session]" = {}
 """The clients from `shared_client`, by process, because the threads of a client do not survive a fork, and by
 arguments."""
 
 
+@former_names(
+    ending="connections.wait_in_loop",
+    listen="connections.dedicated",
+    loop="connections.loop",
+    shared_mesh="connections.shared",
+    told="describe",
+)
 class Session:
     """The connection of a program to a mesh. Use it in a `with` block, or close it yourself. Any thread may use it."""
 
@@ -94,11 +92,6 @@ class Session:
             UsageError: the client was closed.
         """
         return self.connections.current()
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name):
-            return attrgetter(_FORMER_NAMES[name])(self) if name in _FORMER_NAMES else self.__getattribute__(name)
 
     def _ipython_display_(self) -> None:
         """In a notebook: the nodes and the open runs, which are updated in place."""
