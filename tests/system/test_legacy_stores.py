@@ -131,3 +131,15 @@ def test_store_of_format_9_is_fully_readable(make_mesh: MakeMesh) -> None:
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
+
+
+def test_store_of_format_10_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """The run was traced. After a command, a task with `env` lacked the file `lamp`."""
+    mesh = mesh_with(make_mesh, "045792b")
+    failed = mesh.client().run()
+    assert printed(failed) == ["counting"]
+    with pytest.raises(FileNotFoundError):
+        failed.result()
+
+    mesh.write("lamp", "on")
+    check_retry(failed.retry(same_code=True))
