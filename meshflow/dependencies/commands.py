@@ -10,10 +10,12 @@ import glob
 import os
 import re
 import sys
+import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import dropwhile, pairwise
+from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file, read_text
@@ -31,6 +33,7 @@ _IMPLIED = {"make": ("Makefile", "makefile", "GNUmakefile"), "snakemake": ("Snak
 _OUTPUT_OPTION = re.compile(r"-o|--?(?:out|dest|log)[\w-]*|of")
 
 _PROGRAM = re.compile(r"\w[\w.+-]*")
+_PLAIN_NAME = re.compile(r"\w[\w./+-]*|-[\w-]*")
 _PYTHON = re.compile(r"python[\d.]*|ipython|jupyter.*|papermill")
 _QUOTED = re.compile(r""""([^"\n]+)"|'([^'\n]+)'""")
 _VARIABLE = re.compile(r"\$\w+")
@@ -58,6 +61,28 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
     reader.add_call([Argument(each) for each in arguments])
     reader.found.add_related()
     return reader.found
+
+
+class _Program(NamedTuple):
+    path: str
+    """The word itself if `PATH` does not lead to it."""
+    shadows: list[str]
+    is_binary: bool
+    """Whether it is installed, and no script."""
+
+
+@lru_cache(maxsize=256)
+def _program(word: str, search_path: str, _second: int) -> _Program:
+    """The program for a word. The instances of a step that start within a second share the search."""
+    shadows = []
+    for path in [word] if "/" in word else [f"{folder or '.'}/{word}" for folder in search_path.split(":")]:
+        if os.access(path, os.X_OK) and is_file(path):
+            if path[0] != "/":
+                return _Program(path, shadows, False)
+            return _Program(os.path.normpath(path), shadows, not _is_own(path) and not read_text(path))
+        if path[0] == "/" and _PROGRAM.fullmatch(word) and dependency_name(path) and not states.status_of(path):
+            shadows.append(os.path.normpath(path))
+    return _Program(word, shadows, False)
 
 
 def _is_prefix(argument: Argument) -> bool:
@@ -94,6 +119,10 @@ def _texts_in(source: python.Outline) -> list[str]:
     return [text for text in source.texts if text not in docstrings]
 
 
+def _has_script_name(path: str) -> bool:
+    return path.endswith(SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
+
+
 def _is_own(path: str) -> bool:
     return bool(dependency_name(path)) or WORKING_FOLDER in path
 
@@ -102,6 +131,7 @@ class _Reader:
     def __init__(self, folder: str, environment: Mapping[str, str]) -> None:
         self.found = NamedFiles({folder: None})
         self._environment = {**environment, "PWD": folder}
+        self._folder = folder
         self._seen: set[tuple[Argument, int]] = set()
         self._script = ""
         """The one that is being read; empty: the command itself."""
@@ -130,9 +160,11 @@ class _Reader:
             self._add_scripts(*[path for word in rest[:1] for path in _BELOW_SCRIPT.findall(word) or [word]])
         elif program:
             self._add_program(program)
+            if "/" in program and program not in self.found.code:  # The command may be about to make it.
+                self._add_path(program)
         text = self._add_interpreted(started)
         for argument in arguments:
-            if argument.text is not text and (argument.text is not program or "/" in program):
+            if argument.text is not text and argument.text is not program:
                 self._add_argument(argument)
 
     def _add_interpreted(self, words: Sequence[str]) -> str | None:
@@ -159,7 +191,7 @@ class _Reader:
             self._add_shell_call(call, values)
         for texts in values:
             for value in texts:
-                if self.found.logs.keys().isdisjoint(self.found.resolve(value)):
+                if not self.found.logs or self.found.logs.keys().isdisjoint(self.found.resolve(value)):
                     self._add_argument(Argument(value))
         if self._python:
             for start, end in parsed.documents:
@@ -186,24 +218,21 @@ class _Reader:
                 self._add_roots(word.partition("=")[2].split(":"))
 
     def _add_program(self, word: str) -> None:
-        for path in self.found.files(word if "/" in word else self._which(word)):
-            if _PYTHON.fullmatch(os.path.basename(path)):
+        program = self._find(word)
+        self.found.shadows.update(dict.fromkeys(program.shadows))
+        for path in [program.path] if program.is_binary else self.found.files(program.path):
+            if _PYTHON.fullmatch(path.rpartition("/")[2]):
                 self._python = path
             if not self._script or _is_own(self._script):
                 self.found.programs[path] = None
+            if program.is_binary:
+                self.found.code[path] = None
             self._add_code(path)
-        for name in _IMPLIED.get(os.path.basename(word), ()):
+        for name in _IMPLIED.get(word.rpartition("/")[2], ()):
             self._add_path(name)
 
-    def _which(self, name: str) -> str:
-        """The path of a program, or else its name. Notes the places before it."""
-        for folder in self._environment.get("PATH", os.defpath).split(":"):
-            path = f"{folder or '.'}/{name}"
-            if os.access(path, os.X_OK) and is_file(path):
-                return path
-            if dependency_name(folder) and _PROGRAM.fullmatch(name) and path[0] == "/" and not states.status_of(path):
-                self.found.shadows[os.path.normpath(path)] = None
-        return name
+    def _find(self, word: str) -> _Program:
+        return _program(word, self._environment.get("PATH", os.defpath), int(time.monotonic()))
 
     # --- words ---
 
@@ -213,6 +242,8 @@ class _Reader:
         if (key := (argument, len(self.found.folders))) in self._seen or not text:
             return
         self._seen.add(key)
+        if not pattern and self._add_staged(text):
+            return
         if len(pattern) > _MAX_CASE_PATTERN and text[0] not in "$[":
             self.found.note_pattern(pattern)
         elif self.found.files(text):
@@ -222,6 +253,16 @@ class _Reader:
             if not WORD.fullmatch(text):
                 self._add_path(text)
                 self._add_path(text.partition("=")[2])
+
+    def _add_staged(self, word: str) -> bool:
+        """A short way for most words of a step with files, which cannot lead out of its working folder."""
+        if len(self.found.folders) > 1 or WORKING_FOLDER not in self._folder or not _PLAIN_NAME.fullmatch(word):
+            return False
+        path = f"{self._folder}/{word}"
+        if ".." in word or _has_script_name(word) or os.access(path, os.X_OK):
+            return False
+        self.found.paths[path] = None
+        return True
 
     def _add_words(self, text: str, *, is_shell: bool = False) -> None:
         quoted = (double or single for double, single in _QUOTED.findall(text))
@@ -243,8 +284,8 @@ class _Reader:
         for path in self.found.resolve(word):
             if path in self.found.code:
                 continue
-            is_named = path.endswith(SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
-            if (is_named and is_file(path)) or (os.access(path, os.X_OK) and read_text(path).startswith("#!")):
+            is_executable = os.access(path, os.X_OK) and read_text(path).startswith("#!")
+            if is_executable or (_has_script_name(path) and is_file(path)):
                 self._add_code(path)
             else:
                 self.found.paths[path] = None
@@ -317,7 +358,7 @@ class _Reader:
     def _add_python_file(self, path: str, first_line: str) -> None:
         named = [word for word in first_line[2:].split() if _PYTHON.fullmatch(os.path.basename(word))]
         if named and path in self.found.programs:
-            self._python = named[0] if "/" in named[0] else self._which(named[0])
+            self._python = self._find(named[0]).path
         if path.endswith(tuple(EXTENSION_SUFFIXES)) or len(self.found.code) > _MAX_SCRIPTS:
             self._add_all_modules()
         else:

@@ -40,17 +40,23 @@ def is_file(path: str) -> bool:
 def read_text(path: str) -> str:
     """The content of a small text file; empty for all others."""
     with suppress(OSError, ValueError):
-        found = states.status(path)
-        if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_TEXT_BYTES:
-            return _text_of(path, file_times.identity(path, found))
+        return _text_of(path, file_times.identity(path, states.status(path)))
     return ""
 
 
 @lru_cache(maxsize=64)
 def _text_of(path: str, _identity: object) -> str:
-    with open(path, "rb", buffering=0) as file:
-        data = file.read()
-    return "" if b"\0" in data else os.fsdecode(data)
+    return _read(path)
+
+
+def _read(path: str) -> str:
+    with suppress(OSError, ValueError):
+        found = states.status(path)
+        if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_TEXT_BYTES:
+            with open(path, "rb", buffering=0) as file:
+                data = file.read()
+            return "" if b"\0" in data else os.fsdecode(data)
+    return ""
 
 
 @dataclass(slots=True)
@@ -113,11 +119,14 @@ class NamedFiles:
     def add_related(self) -> None:
         """Add the files in lists, and those whose names only add suffixes to a path, as those of indexes do."""
         for path in [path for path in self.paths if path.endswith(_LISTS) and WORKING_FOLDER in path]:
-            text = read_text(path)
+            text = _read(path)  # No other step has this path, so it is not kept.
             if "/" in text and _ABSOLUTE.search(text):
                 self._add_listed([word for word in WORD.findall(text) if word[0] == "/"])
+        followed = [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]
+        if not followed:
+            return
         names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
-        for path in [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]:
+        for path in followed:
             folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
             for name in islice(names(folder), bisect(names(folder), start), None):
                 if not name.startswith(start):

@@ -8,9 +8,9 @@ import glob
 import os
 import shutil
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from hashlib import blake2b
 
 from meshflow.dependencies import commands
@@ -29,6 +29,7 @@ class Versions:
 
     def __init__(self) -> None:
         self._state = cache(_state)
+        self.of_command = lru_cache(maxsize=64)(self._of_command)
 
     def of(self, names: Iterable[str], detail: str = "") -> list[Dependency]:
         """The dependencies on those of these packages or programs that have a version."""
@@ -36,23 +37,24 @@ class Versions:
         states = ((name, self._state(name, detail, path)) for name in names)
         return [Dependency(Kind.PACKAGE, name, state, detail) for name, state in states if state]
 
-    def of_command(
+    def _of_command(
         self, code: Iterable[str], packages: Iterable[tuple[str, str]], path: str, node_path: str
-    ) -> Iterator[Dependency]:
+    ) -> list[Dependency]:
         """Those of a command with this `NamedFiles.code`, these `NamedFiles.packages` and this PATH. Its task has begun
         with `node_path`."""
         folders, detail = [*map(os.path.normpath, path.split(":"))], PROGRAM + path.replace(node_path, _NODE_PATH, 1)
-        own = (sys.executable, python_for_programs())
+        found, own = [], (sys.executable, python_for_programs())
         for each in code:
             folder, name = os.path.split(each)
             is_installed = not dependency_name(each) and "/meshflow-" not in each
             if (folder in folders or is_installed) and each not in own and name not in commands.SHELLS:
                 name = name if folder in folders else each
-                yield Dependency(Kind.PACKAGE, name, self._state(name, detail, node_path), detail)
+                found.append(Dependency(Kind.PACKAGE, name, self._state(name, detail, node_path), detail))
         for python, package in packages:
             name = os.path.basename(python)
             found_by = name if shutil.which(name, path=node_path) == python else python
-            yield from self.of([package], "" if python in own else found_by)
+            found += self.of([package], "" if python in own else found_by)
+        return found
 
     def differences(self, recorded: Iterable[Dependency]) -> dict[Dependency, str]:
         """The packages and programs among these that have another version here, each with both for people."""

@@ -159,6 +159,11 @@ def outline(text: str) -> Outline:
 
 def expand(word: Word, values: Values, environment: Mapping[str, str]) -> list[Argument]:
     """The arguments that a word becomes with these values and variables."""
+    match word.pieces:  # Nearly all words are one of these.
+        case [Piece(Role.VALUE, _, hole)]:
+            return [*map(Argument, values[hole])]
+        case [Piece(Role.PLAIN, text, _)]:
+            return [Argument(text, text if glob.has_magic(text) else "")]
     expanded: list[list[Piece]] = [[]]
     for piece in word.pieces:
         if piece.role is Role.VALUE:
