@@ -295,6 +295,8 @@ class Recording:
     def is_older(self, path: str) -> bool:
         """Whether there is something at this path that has not changed since the attempt has started."""
         found = states.status_of(path)
+        if found is not None and dependency_name(path)[:1].isdigit():  # The snapshot may have been unpacked since.
+            return True
         return found is not None and not (self._is_recent(found) and latest_ns(found.st_ctime_ns) > self.started_ns)
 
     def former_state(self, path: str) -> str:

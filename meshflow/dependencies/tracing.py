@@ -23,7 +23,7 @@ from typing import Any
 from meshflow.core.run import notes
 from meshflow.dependencies import commands, states, strace_log
 from meshflow.dependencies.named_files import is_file, read_text
-from meshflow.dependencies.paths import dependency_name, is_of_system
+from meshflow.dependencies.paths import CodeVersion, dependency_name, is_of_system
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
@@ -230,5 +230,5 @@ def _with_parents(path: str) -> Iterator[str]:
 def _listed(found: strace_log.Accesses) -> list[str]:
     """The listed folders, without those from which Python has imported. Each new file in them would count."""
     modules = {os.path.dirname(path) for path in found.read if path.endswith((".py", ".so"))}
-    with_modules = modules | {os.path.dirname(folder) for folder in modules}
+    with_modules = {*modules, *map(os.path.dirname, modules), *CodeVersion.active().roots}
     return [*found.listed, *(folder for folder in found.searched if folder not in with_modules)]

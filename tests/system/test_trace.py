@@ -127,3 +127,14 @@ def test_a_container_cannot_be_traced() -> None:
 
     with pytest.raises(UsageError, match="cannot be traced"):
         ContainerTask("a", image="debian", commands="true", trace=True)
+
+
+def test_a_module_of_the_run_that_a_traced_program_imports_holds_until_it_is_edited(mesh: RealMesh) -> None:
+    body = "subprocess.run([sys.executable, near.__file__], check=True)"
+    mesh.write("flow.py", f"{HEAD}import near, sys\n@task(outputs=['o'])\ndef a():\n    {body}\n{WORKFLOW}    a()")
+    source = f"import far\nif __name__ == '__main__': open('o', 'w'); open('{mesh.work}/ran', 'a').write('a')"
+    mesh.write("near.py", source)
+    mesh.write("far.py", "")
+    assert [ran(mesh, "--trace")[0] for _ in range(2)] == [["a"], []]
+    mesh.write("far.py", "GAIN = 2")
+    assert "far.py has changed" in mesh.cli("run", "flow.py", "--dry-run").stdout
