@@ -198,7 +198,9 @@ class Observer:
         wrap_popen(self._launch)
         self._current.is_traced = True
         self._events.append(dependencies.TRACED)
-        self._trace = Trace(self._current, os.fsdecode(self._path) or os.defpath)
+        recording = self._current
+        with self.paused():
+            self._trace = Trace(recording, os.fsdecode(self._path) or os.defpath)
         return self._trace
 
     @property
@@ -556,8 +558,6 @@ class Observer:
             self._handle(name, ())
 
     def _on_fork(self, recording: Recording, _: FrameType | None) -> None:
-        if self._trace is not None:
-            self._trace.prepare()
         if self._forks is None:
             self._pid, self._forks = os.getpid(), linux.memfd_create("meshflow-dependencies")
             recording.has_forks = True

@@ -81,9 +81,8 @@ def _outside_name(path: str, roots: tuple[str, ...]) -> str:
 
 def is_of_system(path: str) -> bool:
     """Whether even a trace leaves this path out: it tells where a program runs, or it comes and goes by itself."""
-    is_temporary = _is_scratch(f"{path}/") or "/meshflow-trace-" in path
     caches = os.path.expanduser("~/.cache/"), os.path.join(os.environ.get("XDG_CACHE_HOME") or "/var/cache", "")
-    return bool(is_temporary) or (path.startswith((*_OF_HOST, *caches)) and not dependency_name(path))
+    return bool(_is_scratch(f"{path}/")) or (path.startswith((*_OF_HOST, *caches)) and not dependency_name(path))
 
 
 def encode_record(found: Sequence[Dependency]) -> bytes:

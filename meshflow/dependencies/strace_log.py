@@ -42,8 +42,8 @@ class Accesses:
     """The folders that were listed in the way in which Python searches for modules."""
     relative: dict[str, None] = field(default_factory=dict)
     """The paths that were given as relative ones."""
-    is_complete: bool = True
-    """False: files may have been opened through `io_uring`."""
+    gap: str = ""
+    """Why they may have done more; empty: they have not."""
 
 
 @dataclass(slots=True)
@@ -58,13 +58,21 @@ class _Process:
     """The folders that Python will list again, because it has made `__pycache__` in them."""
 
 
-def read_log(lines: Iterable[str], folder: str, found: Accesses) -> None:
-    """Add what a command has done that has started in this folder."""
-    reader = _Reader(folder, found)
+def start_of(folder: str) -> str:
+    """The line that must come before those of a command, after its process id."""
+    return f"start({os.fsencode(folder).hex()}) = 0"
+
+
+def read_log(lines: Iterable[str]) -> Accesses:
+    """What the commands in a log have done."""
+    reader, line = _Reader(), "\n"
     for line in lines:
         if call := _LINE.match(line):
             reader.add(call)
-    reader.finish()
+    found = reader.finish()
+    if not line.endswith("\n"):
+        found.gap = "the log of strace was cut off, as on a full disk"
+    return found
 
 
 def _decoded(text: str) -> str:
@@ -72,8 +80,10 @@ def _decoded(text: str) -> str:
 
 
 class _Reader:
-    def __init__(self, folder: str, found: Accesses) -> None:
-        self._folder, self._found = folder, found
+    def __init__(self) -> None:
+        self._found = Accesses()
+        self._folder = "/"
+        """That of the last command."""
         self._has_links = False
         self._processes: dict[str, _Process] = {}
         self._early: dict[str, list[re.Match[str]]] = {}
@@ -81,10 +91,11 @@ class _Reader:
 
     def add(self, call: re.Match[str]) -> None:
         pid, name, arguments, result, error, opened = call.groups()
-        if not self._processes:
-            self._processes[pid] = _Process(self._folder)
         process = self._processes.get(pid)
-        if process is None:
+        if name == "start":
+            self._folder = os.fsdecode(bytes.fromhex(arguments))
+            self._processes[pid] = _Process(self._folder)
+        elif process is None:
             self._early.setdefault(pid, []).append(call)
         elif error:
             if error in ("ENOENT", "ENOTDIR") and name.startswith((*_LOOKS, "exec")):
@@ -92,7 +103,7 @@ class _Reader:
         elif name in _FORKS:
             self._adopt(result, process if "CLONE_FS" in arguments else _Process(process.folder))
         elif name == "io_uring_setup":
-            self._found.is_complete = False
+            self._found.gap = "a program has used io_uring, which cannot be traced"
         elif name.startswith(("getdents", "fchdir")):
             self._add_descriptor(process, name, arguments, int(result))
         elif paths := self._paths(process, arguments):
@@ -100,10 +111,11 @@ class _Reader:
                 paths = [_decoded(opened)]
             self._add_paths(process, name, paths, arguments.rpartition('"')[2])
 
-    def finish(self) -> None:
-        """Add the children of parents that were killed in their `fork`."""
+    def finish(self) -> Accesses:
+        """Also add the children of parents that were killed in their `fork`."""
         while self._early:
             self._adopt(next(iter(self._early)), _Process(self._folder))
+        return self._found
 
     def _adopt(self, pid: str, process: _Process) -> None:
         self._processes[pid] = process

@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, wraps
 from pathlib import PurePath
-from typing import Any
+from typing import IO, Any
 
 from meshflow.core.run import notes
 from meshflow.dependencies import commands, states, strace_log
@@ -28,7 +28,7 @@ from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
 
-_LAUNCH = 'exec "$@"'
+_LAUNCHER = "meshflow-trace"
 _DELEGATING = ("docker", "podman", "apptainer", "singularity", "srun", "sbatch", "qsub", "bsub", "ssh", "systemd-run")
 """Other processes do the work of these programs, or they need privileges."""
 _PROBE_S = 30.0
@@ -43,17 +43,19 @@ class NoTracer(CannotTrace):
     """`strace` does not work on this host, but it may on another one."""
 
 
-def _launcher(strace: str, log: str, *, has_input: bool) -> list[str]:
+def _launcher(strace: str, log: IO[str], folder: str, *, has_input: bool) -> list[str]:
     """What comes before a program. `strace` stays while anything runs in the background, and keeps all descriptors but
     the first two. So the standard error passes it as the standard input, if this is free."""
     hidden, restored = ("", "") if has_input else (" 0>&2 2>/dev/null", " 2>&0 </dev/null")
-    traced = [strace, "-D", *strace_log.OPTIONS, "-o", log, "/bin/sh", "-c", _LAUNCH + restored, "sh"]
-    return ["/bin/sh", "-c", _LAUNCH + hidden, "strace", *traced]
+    path = f"/proc/{os.getpid()}/fd/{log.fileno()}"  # The log has no name, so that a killed task leaves none.
+    start = f'echo "$$ {strace_log.start_of(folder)}" >>{path} && exec "$@"{hidden}'
+    traced = [strace, "-D", *strace_log.OPTIONS, "-o", path, "/bin/sh", "-c", f'exec "$@"{restored}', "sh"]
+    return ["/bin/sh", "-c", start, _LAUNCHER, *traced]
 
 
 def is_launcher(words: Sequence[str]) -> bool:
     """Whether this command starts `strace` for a task."""
-    return len(words) > 3 and words[2].startswith(_LAUNCH) and words[3] == "strace"
+    return _LAUNCHER in words[3:4]
 
 
 @lru_cache(maxsize=8)
@@ -61,10 +63,10 @@ def _strace(path: str) -> str:
     """The one in this PATH, after a trial. Raises `NoTracer`."""
     strace, problem = shutil.which("strace", path=path), "it is not installed"
     if strace is not None:
-        with tempfile.NamedTemporaryFile(prefix="meshflow-trace-") as log:
-            trial = [*_launcher(strace, log.name, has_input=True), "/bin/sh", "-c", ":"]
+        with tempfile.TemporaryFile("r", encoding="latin-1") as log:
+            trial = [*_launcher(strace, log, "/", has_input=True), "/bin/sh", "-c", ":"]
             ended = subprocess.run(trial, stdin=subprocess.DEVNULL, capture_output=True, timeout=_PROBE_S)
-            if not ended.returncode and b"execve(" in log.read():
+            if not ended.returncode and "execve(" in log.read():
                 return strace
         problem = f"it says: {os.fsdecode(ended.stderr).strip()[:300]}"
     raise NoTracer(
@@ -106,14 +108,9 @@ class Trace:
     def __init__(self, recording: Recording, path: str) -> None:
         """`path` is the PATH of the node."""
         self._recording, self._path = recording, path
-        self._logs = ""
-        """The folder with a log for each command, whose first line is the folder in which it has started."""
+        self._log = tempfile.TemporaryFile("r", encoding="latin-1")  # noqa: SIM115 (`finish` closes it)
         self._undeclared: list[str] = []
         """The files that they have read, except inputs, software and the code of the run."""
-
-    def prepare(self) -> None:
-        """Be ready for programs, also for those of a forked process."""
-        self._logs = self._logs or tempfile.mkdtemp(prefix="meshflow-trace-")
 
     def launch(self, given: dict[str, Any]) -> bool:
         """Put `strace` before the program in these arguments of `Popen`. False: there is no such program, which `Popen`
@@ -135,26 +132,15 @@ class Trace:
             obstacles.append("a command of another user cannot be traced")
         if obstacles:
             raise CannotTrace(f"{obstacles[0]}; the command was not started. Give this task trace=False")
-        strace = _strace(self._path)
-        self.prepare()
-        with tempfile.NamedTemporaryFile("w", dir=self._logs, delete=False) as log:
-            log.write(f"{os.fsencode(folder).hex()}\n")
-        launcher = _launcher(strace, log.name, has_input=given.get("stdin") != subprocess.DEVNULL)
+        launcher = _launcher(_strace(self._path), self._log, folder, has_input=given.get("stdin") != subprocess.DEVNULL)
         given.update(args=[*launcher, *words], executable=None, shell=False)
         self._recording.add_versions(named, variables)
         return True
 
     def finish(self) -> None:
         """Add what the programs have used to the recording."""
-        if not self._logs:
-            return
-        found = strace_log.Accesses()
-        try:
-            for entry in states.entries_of(self._logs):
-                with open(entry.path, encoding="latin-1") as lines:
-                    strace_log.read_log(lines, os.fsdecode(bytes.fromhex(next(lines))), found)
-        finally:
-            shutil.rmtree(self._logs, ignore_errors=True)
+        with self._log:
+            found = strace_log.read_log(self._log)
         events, used = self._recording.events, [*self._dependencies(found)]
         declared = tuple(f"/{each.name}" for each in events if each.kind is Kind.INPUT)
         read = (each.name for each in used if each.kind is Kind.READ and each.name[0] == "/" and not each.detail)
@@ -211,8 +197,8 @@ def _is_software(path: str) -> bool:
 def _problems(found: strace_log.Accesses) -> Iterator[Dependency]:
     for obstacle in filter(None, map(_obstacle, found.started)):
         yield Dependency(Kind.UNKNOWN, obstacle)
-    if not found.is_complete:
-        yield Dependency(Kind.UNKNOWN, "a program has used io_uring, which cannot be traced")
+    if found.gap:
+        yield Dependency(Kind.UNKNOWN, found.gap)
 
 
 def _interpreters(programs: Mapping[str, None]) -> list[str]:
