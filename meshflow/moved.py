@@ -234,6 +234,7 @@ _DEFINITIONS = {
     "cli.terminal": "broken:wrap_text",
     "cli.top_screen": "Seen:MeshStatus",
     "cli.web_process": "page_of:serve_page",
+    "cli.web_worker": "page_values:main",
     "client.adapters": "Kind:NamedFunction",
     "client.alerts": "Outlook:RunPoller alert_of:start_alert",
     "client.exit_codes": "of_error:exit_code_for_error of_state:exit_code_for_state",

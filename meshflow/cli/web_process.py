@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.cli.base import _options
 from meshflow.errors import UsageError
+from meshflow.system import pinned_code
 
 if TYPE_CHECKING:
     from meshflow.node.serve import NodeOptions
@@ -35,7 +35,7 @@ def serve_page(node: "NodeOptions", port: int, log_format: str) -> Iterator[None
     options = {**_options(), "log-format": log_format}
     given = [text for name, value in options.items() for text in (f"--{name}", value)]
     page = subprocess.Popen(
-        [sys.executable, "-m", "meshflow", "web", "--until-eof", "--port", str(port), *given],
+        pinned_code.command("from meshflow.cli import main; main()", "web", "--until-eof", "--port", str(port), *given),
         stdin=subprocess.PIPE,
         env={**os.environ, **{name: text for name, text in settings.items() if text}},
         start_new_session=True,  # Ctrl-C is for the node. The page still shows its last tasks.

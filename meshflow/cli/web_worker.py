@@ -23,7 +23,7 @@ _JSON = {"Content-Type": "application/json"}
 @command("page-values")
 @click.argument("descriptor", type=int)
 @mesh_options
-def page_values(descriptor: int) -> None:
+def main(descriptor: int) -> None:
     """Answer the request on stdin. The body of the answer goes to the file with this descriptor."""
     request = json.load(sys.stdin.buffer)
     with open(os.dup(1), "w", encoding="ascii") as head, open(descriptor, "wb") as body:
@@ -93,7 +93,3 @@ def _document(request: Mapping[str, Any]) -> Document:
 
                 return list_artifacts(client, run.view(), request["task"])
     raise UsageError(f"there is no action {request['action']!r}")
-
-
-if __name__ == "__main__":
-    page_values()

@@ -6,19 +6,17 @@ Invariants:
 """
 
 import asyncio
-import os
 import subprocess
-import sys
 from collections.abc import Callable
 
 from meshflow.ids import NodeId
+from meshflow.node.side_process import program_of, side_process
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
-from meshflow.system import pinned_code
 
-START = (
-    "import sys; sys.path[:] = sys.argv[1:] or sys.path; from meshflow.machines.doctor.inspector import main; main()"
-)
-"""The program of an inspector. Its arguments are its module path."""
+_MODULE = "machines.doctor.inspector"
+
+START = program_of(_MODULE)
+"""The program of an inspector."""
 
 PREFIX = b"inspector: "
 """The beginning of its answers. Startup files of shells and of Python may print other lines."""
@@ -27,11 +25,6 @@ MAX_LINE_BYTES = 4 * 1024 * 1024
 
 _IDLE_S = 60.0
 _MAX_COUNT = 4
-
-
-def command() -> list[str]:
-    """Starts an inspector that has the modules of this process."""
-    return [sys.executable, "-P", "-c", pinned_code.prelude + START, *map(os.path.abspath, sys.path)]
 
 
 class Inspectors:
@@ -60,31 +53,20 @@ class Inspectors:
             task.cancel()
 
     async def _run(self, client: NodeId, ask: AskInspection, asks: "asyncio.Queue[AskInspection]") -> None:
-        process, problem = None, ""
+        problem = ""
         try:
-            process = await asyncio.create_subprocess_exec(
-                *command(),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                limit=MAX_LINE_BYTES,
-                start_new_session=True,  # The node handles Ctrl-C at its terminal.
-            )
-            assert process.stdin is not None
-            assert process.stdout is not None
-            while ask.line:
-                async with asyncio.timeout(_IDLE_S):
-                    process.stdin.write(ask.line + b"\n")
-                    self._send(client, Inspected(ask.number, await _answer(process.stdout)))
-                    ask = await asks.get()
-            process.stdin.close()
-            await asyncio.wait_for(process.wait(), _IDLE_S)
+            # It is never killed, because it must remove its marks.
+            async with side_process(_MODULE, grace_s=None, stderr=subprocess.STDOUT, limit=MAX_LINE_BYTES) as side:
+                while ask.line:
+                    async with asyncio.timeout(_IDLE_S):
+                        side.input.write(ask.line + b"\n")
+                        self._send(client, Inspected(ask.number, await _answer(side.output)))
+                        ask = await asks.get()
+            await asyncio.wait_for(side.process.wait(), _IDLE_S)
         except (OSError, ValueError) as error:
             problem = str(error) or "the check took too long"
         finally:
             del self._sessions[client]
-            if process is not None and process.stdin is not None:
-                process.stdin.close()
         self._send(client, Inspected(ask.number, problem=problem))
 
 

@@ -1,8 +1,5 @@
 """The settings that a node passes to the keeper that it starts."""
 
-import json
-from dataclasses import asdict
-
 from meshflow.protocol.structs import Struct
 
 
@@ -35,13 +32,3 @@ class KeeperOptions(Struct):
     save_s: int = 60
     lifetime_s: int = 0
     """That of its node. The keeper of a guest only forwards requests."""
-
-    def to_line(self) -> bytes:
-        """The options as one line, for `from_line`."""
-        return json.dumps(asdict(self)).encode() + b"\n"
-
-    @classmethod
-    def from_line(cls, line: bytes) -> "KeeperOptions":
-        """Read the options from a line of the node."""
-        given = json.loads(line)
-        return cls(**given | {"seeds": tuple(given["seeds"])})

@@ -4,16 +4,10 @@ The node writes a line of JSON with the setup, then one line for each order. The
 
 Invariants:
 1. The node never waits for it, and at most `_MAX_WAITING` orders wait.
-2. It starts with the first order, and ends after `_IDLE_S` without one. It also ends with its node in every case,
-   because its standard input then ends.
+2. It starts with the first order, and ends after `_IDLE_S` without one.
 """
 
 import asyncio
-import json
-import os
-import subprocess
-import sys
-from asyncio.subprocess import Process
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,15 +16,8 @@ from meshflow.core.notices import Notice
 from meshflow.core.reasons import format_names
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
+from meshflow.node.side_process import side_process
 from meshflow.protocol.structs import Struct, msgspec
-from meshflow.system import pinned_code
-
-_START = """\
-import sys
-sys.path[:] = sys.argv[1:]
-from meshflow.services import monitor
-monitor.main()
-"""
 
 _MAX_WAITING = 1000
 _IDLE_S = 60.0
@@ -108,29 +95,15 @@ class MonitorProcess:
 
     async def _serve(self) -> None:
         """Start a process, and use it until it is idle or has a problem."""
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-c", pinned_code.prelude + _START, *map(os.path.abspath, sys.path)),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            limit=_LINE_BYTES,
-            start_new_session=True,  # The node handles Ctrl-C at its terminal.
-        )
-        assert process.stdin is not None
-        try:
-            process.stdin.write(msgspec.json.encode(self._setup()) + b"\n")
-            while True:
-                self._finish(reply := await _ask(process, self._requests[0]))
+        async with side_process("services.monitor", limit=_LINE_BYTES) as side:
+            side.send(self._setup())
+            while self._requests:
+                reply = msgspec.json.decode(await side.ask(self._requests[0]), type=MonitorReply)
+                self._finish(reply)
                 if reply.problem:  # The next process gets a new setup, because the node may have another address.
                     return
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_requests.wait(), _IDLE_S)
-                if not self._requests:
-                    return
-        finally:
-            with suppress(ProcessLookupError):
-                process.kill()
-            process.stdin.close()
-            await process.wait()
 
     def _finish(self, reply: MonitorReply) -> None:
         self._requests.popleft()
@@ -146,13 +119,3 @@ class MonitorProcess:
         if problem and problem != self._last_problem:
             log_problem(f"this node cannot {self._what}: {problem}")
         self._last_problem = problem
-
-
-async def _ask(process: Process, runs: list[RunId]) -> MonitorReply:
-    assert process.stdin is not None
-    assert process.stdout is not None
-    process.stdin.write(json.dumps(runs).encode() + b"\n")
-    line = await process.stdout.readline()
-    if not line:
-        raise OSError(f"its process has ended with exit code {await process.wait()}")
-    return msgspec.json.decode(line, type=MonitorReply)

@@ -2,17 +2,12 @@
 
 The node has a socket for its tasks. They reach it through /proc, where no cleaner of temporary files removes it. The
 keeper starts when the first task connects, or at once if there is a port for other programs. Most nodes never need one.
-
-Invariant: the keeper ends with its node in every case, because its standard input then ends.
 """
 
 import asyncio
 import json
 import os
 import socket
-import subprocess
-import sys
-from asyncio.subprocess import Process
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
@@ -20,19 +15,12 @@ from pathlib import Path
 from meshflow.errors import UsageError
 from meshflow.event_log import log_problem
 from meshflow.node.keeper_options import KeeperOptions
+from meshflow.node.side_process import side_process
 from meshflow.protocol.member import Member, keeper_name
 from meshflow.protocol.structs import replace
-from meshflow.system import pinned_code
 
 SOCKET_VARIABLE = "MESHFLOW_REDIS_SOCKET"
 """The environment variable that contains the path of the socket, for tasks."""
-
-_START = """\
-import sys
-sys.path[:] = sys.argv[1:]
-from meshflow.services import keeper_process
-keeper_process.main()
-"""
 
 _RESTART_S = 1.0
 """The pause, in seconds, before a dead keeper is replaced."""
@@ -93,7 +81,6 @@ class RedisService:
         self._me = me
         self._members = members
         self._options = options
-        self._process: Process | None = None
         self._task: asyncio.Task[None] | None = None
         self._listener = socket.socket(socket.AF_UNIX)
         self._handle = _bind(self._listener, folder)
@@ -106,10 +93,13 @@ class RedisService:
         Raises:
             UsageError: the keeper cannot be started with these options.
         """
+        loop = asyncio.get_running_loop()
         if self._options.host:
-            self._watch(await self._launch())
-        else:
-            self._await_client()
+            started = loop.create_future()
+            self._task = loop.create_task(self._run(started))
+            await started
+        else:  # New connections wait in the socket until the keeper accepts them.
+            loop.add_reader(self._listener, self._on_client)
 
     def poll(self) -> None:
         """Start a keeper if other nodes need one for copies. Must be called about once per second."""
@@ -123,73 +113,45 @@ class RedisService:
             self._task.cancel()
         self._listener.close()
         os.close(self._handle)
-        if self._process is None or self._process.returncode is not None:
-            return
-        assert self._process.stdin is not None
-        self._process.stdin.close()
-        try:
-            await asyncio.wait_for(self._process.wait(), _STOP_S)
-        except TimeoutError:
-            self._process.kill()
-            await self._process.wait()
-
-    def _await_client(self) -> None:
-        """New connections wait in the socket until the keeper accepts them."""
-        asyncio.get_running_loop().add_reader(self._listener, self._on_client)
+        if self._task is not None:
+            await asyncio.wait([self._task])
 
     def _on_client(self) -> None:
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._listener)
         self._task = loop.create_task(self._run())
 
-    async def _run(self) -> None:
-        """Keep a keeper running as long as the node runs."""
+    async def _run(self, started: asyncio.Future[None] | None = None) -> None:
+        """Keep a keeper running as long as the node runs. `started` learns how the first start has ended, and its
+        failure is final."""
         message = ""
         while True:
             try:
-                process = await self._launch()
-                await self._ended(process)
+                await self._run_keeper(started)
             except (UsageError, OSError) as problem:
+                if started is not None and not started.done():
+                    started.set_exception(problem)
+                    return
                 if str(problem) != message:
                     message = str(problem)
                     log_problem(f"this node has no access to the keys: {message}")
             await asyncio.sleep(_RESTART_S)
 
-    def _watch(self, process: Process) -> None:
-        async def restart() -> None:
-            await self._ended(process)
-            await asyncio.sleep(_RESTART_S)
-            await self._run()
-
-        self._task = asyncio.get_running_loop().create_task(restart())
-
-    async def _ended(self, process: Process) -> None:
-        code = await process.wait()
-        log_problem(f"the process for Redis clients has died (exit code {code}); another one takes its place")
-
-    async def _launch(self) -> Process:
+    async def _run_keeper(self, started: asyncio.Future[None] | None) -> None:
         missing = [name for name in ("hiredis", "sortedcontainers", "uvloop") if find_spec(name) is None]
         if missing:
             raise UsageError(f"Redis clients need {' and '.join(missing)}; MeshFlow's extra 'redis' brings all of it")
-        path = [os.path.abspath(entry) for entry in sys.path]
         listener = self._listener.fileno()
-        self._process = process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-c", pinned_code.prelude + _START, *path),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            pass_fds=[listener],
-            start_new_session=True,  # The node handles Ctrl-C at its terminal.
-        )
-        assert process.stdin is not None
-        assert process.stdout is not None
-        process.stdin.write(replace(self._options, listener=listener).to_line())
-        line = await process.stdout.readline()
-        if not line:
-            raise UsageError(f"the process for Redis clients ended at once, with exit code {await process.wait()}")
-        message = json.loads(line)
-        if "error" in message:
-            process.stdin.close()
-            await process.wait()
-            where = f" at {self._options.host}:{self._options.port}" if self._options.host else ""
-            raise UsageError(f"Redis clients cannot be served{where}: {message['error']}")
-        return process
+        async with side_process("services.keeper_process", grace_s=_STOP_S, pass_fds=[listener]) as side:
+            try:
+                message = json.loads(await side.ask(replace(self._options, listener=listener)))
+            except OSError:
+                code = side.process.returncode
+                raise UsageError(f"the process for Redis clients ended at once, with exit code {code}") from None
+            if "error" in message:
+                where = f" at {self._options.host}:{self._options.port}" if self._options.host else ""
+                raise UsageError(f"Redis clients cannot be served{where}: {message['error']}")
+            if started is not None and not started.done():
+                started.set_result(None)
+            code = await side.process.wait()
+        log_problem(f"the process for Redis clients has died (exit code {code}); another one takes its place")

@@ -1,27 +1,16 @@
 """The processes beside a node: one for each watch that falls to it (`services/watcher.py`), and one for each pool
-(`services/pool.py`).
-
-Invariants:
-1. The node never waits for them, so a disk or a scheduler that hangs blocks only its watch or pool.
-2. They end with their node, because their standard input then ends.
-"""
+(`services/pool.py`)."""
 
 import asyncio
-import os
-import subprocess
-import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 
 from meshflow.core.membership.view import MAX_RECORD_LENGTH, record_length
 from meshflow.event_log import log_problem
 from meshflow.ids import NodeId
+from meshflow.node.side_process import side_process
 from meshflow.protocol.member import Member, PoolOffer
 from meshflow.protocol.records import RunRecord
-from meshflow.protocol.structs import Struct, msgspec, replace
-from meshflow.system import pinned_code
-
-_START = "import sys; sys.path[:] = sys.argv[1:]; from meshflow.services.{} import main; main()"
+from meshflow.protocol.structs import Struct, replace
 
 _SPARE_LENGTH = 128
 """The other texts in the record of a member may grow by this much."""
@@ -96,26 +85,9 @@ class SideProcesses:
     async def _run(self, service: str, subject: str, label: str) -> None:
         me = self._me()
         try:
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-c", pinned_code.prelude + _START.format(service)),
-                *map(os.path.abspath, sys.path),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                start_new_session=True,  # The node handles Ctrl-C at its terminal.
-            )
+            async with side_process(f"services.{service}") as side:
+                side.send(Setup(me.address, me.mesh, self._key_file, me.name, me.id, subject))
+                async for line in side.output:
+                    log_problem(f"{label}: {line.decode(errors='replace').strip()}")
         except OSError as problem:
             log_problem(f"{label} has no process: {problem}")
-            return
-        assert process.stdin is not None
-        assert process.stdout is not None
-        try:
-            setup = Setup(me.address, me.mesh, self._key_file, me.name, me.id, subject)
-            process.stdin.write(msgspec.json.encode(setup) + b"\n")
-            async for line in process.stdout:
-                log_problem(f"{label}: {line.decode(errors='replace').strip()}")
-        finally:
-            with suppress(ProcessLookupError):
-                process.kill()
-            process.stdin.close()
-            with suppress(TimeoutError):  # It may hang in the kernel.
-                await asyncio.wait_for(process.wait(), 1.0)

@@ -5,26 +5,9 @@ leaves a *mark* in each folder. When all inspectors have done so, it tries to re
 marks. At the end of its input it removes its own. A node passes these lines on without reading them.
 """
 
-import json
 from enum import Enum
-from typing import TypeVar
 
-from meshflow.protocol.structs import Struct, field, msgspec
-
-T = TypeVar("T")
-
-
-def to_line(value: Struct) -> str:
-    """A request or an answer, in ASCII. Unlike msgspec, `json` keeps the bytes of paths that are not UTF-8."""
-    return json.dumps(msgspec.to_builtins(value))
-
-
-def from_line(line: str | bytes, kind: type[T]) -> T:
-    """Raises:
-    ValueError: the line is not of this kind.
-    """
-    value: T = msgspec.convert(json.loads(line), kind)
-    return value
+from meshflow.protocol.structs import Struct, field
 
 
 class AskFacts(Struct):

@@ -13,6 +13,7 @@ other change of a message must increase `wire.PROTOCOL_VERSION`.
 
 import dataclasses
 import functools
+import json
 import sys
 import threading
 from collections.abc import Callable, Mapping
@@ -28,7 +29,19 @@ if "typing_extensions" not in sys.modules and threading.active_count() == 1:
 else:
     import msgspec
 
-__all__ = ["TAGS", "TAG_OF", "Struct", "Tagged", "field", "msgspec", "replace", "tagged", "untag"]
+__all__ = [
+    "TAGS",
+    "TAG_OF",
+    "Struct",
+    "Tagged",
+    "field",
+    "from_line",
+    "msgspec",
+    "replace",
+    "tagged",
+    "to_line",
+    "untag",
+]
 
 T = TypeVar("T")
 
@@ -50,6 +63,19 @@ def tagged(tag: int) -> Callable[[type[T]], type[T]]:
         return cls
 
     return register
+
+
+def to_line(value: object) -> str:
+    """A value for another process, in ASCII. Unlike msgspec, `json` keeps the bytes of paths that are not UTF-8."""
+    return json.dumps(msgspec.to_builtins(value))
+
+
+def from_line(line: str | bytes, kind: type[T]) -> T:
+    """Raises:
+    ValueError: the line is not of this kind.
+    """
+    value: T = msgspec.convert(json.loads(line), kind)
+    return value
 
 
 class _AsDataclass:

@@ -34,7 +34,7 @@ from meshflow.network.transport import Transport
 from meshflow.node.keeper_options import KeeperOptions
 from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.member import Member, keeper_name
-from meshflow.protocol.structs import replace
+from meshflow.protocol.structs import from_line, replace
 from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store
 from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
@@ -58,7 +58,7 @@ _SAVE_S = 15.0
 
 def main() -> None:
     """Run until standard input ends."""
-    options = KeeperOptions.from_line(sys.stdin.buffer.readline())
+    options = from_line(sys.stdin.buffer.readline(), KeeperOptions)
     install({}, logging.INFO)
     gc.freeze()
     gc.set_threshold(100_000, 20, 100)

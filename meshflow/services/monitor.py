@@ -15,7 +15,7 @@ from meshflow.ids import RunId
 from meshflow.node.monitor import MonitorReply, MonitorSetup
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
-from meshflow.protocol.structs import msgspec
+from meshflow.protocol.structs import from_line, msgspec
 from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Mesh
@@ -27,7 +27,7 @@ from meshflow.views.follower import Follower
 
 def main() -> None:
     """Answer the orders on standard input until it ends."""
-    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=MonitorSetup)
+    setup = from_line(sys.stdin.buffer.readline(), MonitorSetup)
     mesh = open_mesh(Settings(mesh=MeshSettings(setup.mesh, key_file=setup.key_file)), setup.address)
     work = (
         TraceMonitor(mesh) if setup.longer_than_s is None else WaitMonitor(mesh, setup.longer_than_s, setup.recipients)

@@ -55,6 +55,13 @@ def pin() -> None:
     prelude = _PRELUDE.format(path=path, start=start)
 
 
+def command(program: str, *arguments: str) -> list[str]:
+    """Runs a program with the Python, the MeshFlow and the module path of this process. With `-P`, a `random.py` in the
+    current folder cannot replace a module."""
+    start = f"import sys; sys.path[:] = sys.argv[{len(arguments) + 1}:]; del sys.argv[{len(arguments) + 1}:]\n"
+    return [sys.executable, "-P", "-c", prelude + start + program, *arguments, *map(os.path.abspath, sys.path)]
+
+
 def _copy(folder: str, package: str, fileno: int) -> _Index:
     index: _Index = {}
     for entry in os.scandir(folder):

@@ -8,7 +8,6 @@ import asyncio
 import json
 import os
 import signal
-import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -17,6 +16,7 @@ from typing import IO
 from starlette.responses import Response, StreamingResponse
 
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.node.side_process import side_process
 
 _PIECE_BYTES = 1024 * 1024
 _MAX_STDERR_CHARS = 2000
@@ -31,21 +31,15 @@ async def answer_of_worker(options: Sequence[str], request: Mapping[str, object]
     with ExitStack() as stack:
         body = stack.enter_context(tempfile.TemporaryFile(buffering=0))
         with tempfile.TemporaryFile() as errors:
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "meshflow.cli.web_worker", *options, str(body.fileno())),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=errors,
-                pass_fds=[body.fileno()],
-                start_new_session=True,
-            )
-            try:
-                head, _ = await asyncio.wait_for(process.communicate(json.dumps(request).encode()), timeout_s)
-            except (TimeoutError, asyncio.CancelledError):
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-                await process.wait()
-                raise UsageError(f"'meshflow {request['action']}' was not done within {timeout_s:g} s") from None
+            number = body.fileno()
+            async with side_process("cli.web_worker", *options, str(number), stderr=errors, pass_fds=[number]) as side:
+                process = side.process
+                try:
+                    head, _ = await asyncio.wait_for(process.communicate(json.dumps(request).encode()), timeout_s)
+                except (TimeoutError, asyncio.CancelledError):
+                    with suppress(ProcessLookupError):  # With the processes that code of users has started.
+                        os.killpg(process.pid, signal.SIGKILL)
+                    raise UsageError(f"'meshflow {request['action']}' was not done within {timeout_s:g} s") from None
             try:
                 status, headers = json.loads(head.splitlines()[-1])
             except (ValueError, IndexError):

@@ -8,6 +8,7 @@ Invariants:
 
 import os
 import random
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -31,13 +32,14 @@ from meshflow.network.problems import WrongKey
 from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
 from meshflow.node import inspectors
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target, from_line, to_line
+from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.replicas import ReplicaState
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, from_line, to_line
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
+from meshflow.system import pinned_code
 from meshflow.system.time_limit import results_within
 from meshflow.version import OLDEST_BUILD, __version__
 from meshflow.views.hindrances import hindered
@@ -105,7 +107,7 @@ class Checkup:
             mesh = self._find_mesh()
             self._log_in()
             if mesh is None:
-                relay.start(inspectors.command())
+                relay.start(pinned_code.command(inspectors.START))
                 self._exchanges[self._here.id] = partial(relay.exchange, prefix=_PREFIX)
             else:
                 self._here.name, self._here.is_client = "this command", True
@@ -280,7 +282,7 @@ class Checkup:
         mesh, remedy = self._settings.mesh.name, f"make `ssh {host}` work"
         try:
             modules = (installer, environment, node_process, relay)
-            session = SshSession(host, modules, (self._python, inspectors.command()[0]))
+            session = SshSession(host, modules, (self._python, sys.executable))
             self._sessions.append(session)
             if nodes := {entry["id"] for entry in session.call(remote_host.nodes, mesh)} & self._members.keys():
                 self._named |= nodes

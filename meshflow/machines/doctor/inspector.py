@@ -40,9 +40,8 @@ from meshflow.protocol.inspection import (
     Gpus,
     Port,
     Software,
-    from_line,
-    to_line,
 )
+from meshflow.protocol.structs import from_line, to_line
 from meshflow.session.connection.mesh import Dial
 from meshflow.sources import distributions
 from meshflow.system import host_resources, out_of_memory

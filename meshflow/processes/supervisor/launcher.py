@@ -36,12 +36,10 @@ LOST_WITH_SERVER = "was lost with the process that starts them"
 _START = """\
 import gc, sys
 gc.disable()
-sys.path[:] = sys.argv[2:]
 from meshflow.processes.runner import fork_server
 fork_server.main(int(sys.argv[1]))
 """
-"""The program of the fork server. It searches modules in the same folders as its node, and collects garbage after all
-imports."""
+"""The program of the fork server. It collects garbage after all imports."""
 
 _NODE_ONLY = ("MESHFLOW_STORE__", "MESHFLOW_LOGGING__", "MESHFLOW_REDIS__", "MESHFLOW_NOTIFY__")
 """The prefixes of variables that may contain passwords. Tasks do not need these variables, and may print their
@@ -83,12 +81,10 @@ class ServerProcess:
         """
         self.control, theirs = socket.socketpair()
         self._environment = task_environment()
-        path = [os.path.abspath(entry) for entry in sys.path]
         with theirs:
             try:
                 self.process = subprocess.Popen(
-                    # With -P, a `random.py` in the current folder of the node cannot replace a module.
-                    [sys.executable, "-P", "-c", pinned_code.prelude + _START, str(theirs.fileno()), *path],
+                    pinned_code.command(_START, str(theirs.fileno())),
                     stdin=subprocess.PIPE,
                     env=self._environment,
                     umask=umask,
