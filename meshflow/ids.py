@@ -20,15 +20,6 @@ RunId = NewType("RunId", str)
 KEYSPACE = RunId("keyspace")
 """The run id under which a store keeps data of the Redis layer."""
 
-SCHEDULES = RunId("5c4ed01e0000000000000000")
-"""The parent in the records of schedules. There is no such run."""
-
-FLOWS = RunId("flows")
-"""The parent in the records of registered workflows. There is no such run."""
-
-POOLS = RunId("pools")
-"""The parent in the records of pools. There is no such run."""
-
 _CALLS = "calls:"
 
 _NODE_BYTES = 8

@@ -287,7 +287,7 @@ _DEFINITIONS = {
     "core.run.retries": "ended_as:finished_entry lost_as:lost_entry returned_as:returned_entry",
     "core.spans": "parsed:parse_traceparent",
     "core.upkeep.cleaner": "Cleaning:Cleaner",
-    "core.upkeep.code": "keep:save_requests note:mark_used",
+    "core.upkeep.code": "keep:save_requests note:protocol.catalog.mark_used mark_used:protocol.catalog.mark_used",
     "core.upkeep.node_list": "Registry:NodeRegistry recall:add_stored_names remember:add_member_names",
     "core.upkeep.result_generations": "keep:save_requests look_up:lookup_requests",
     "core.worker.backlog": "Kept:Backlog",

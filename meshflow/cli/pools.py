@@ -158,7 +158,8 @@ def _require_startable(pool: "Pool", trial: str) -> None:
 def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequence[str]], python: str) -> "Pool":
     from meshflow.machines.pools import new_prefix
     from meshflow.network.folder import pool_folder, state_path
-    from meshflow.protocol.pools import Pace, Pool, own_queue, pool_text
+    from meshflow.protocol.catalog import POOLS
+    from meshflow.protocol.pools import Pace, Pool, own_queue
     from meshflow.protocol.structs import replace
 
     name = options["--name"][-1] if "--name" in options else "slurm" if request.is_slurm else "batch"
@@ -170,7 +171,7 @@ def _new_pool(config: "Config", request: PoolRequest, options: Mapping[str, Sequ
     template = replace(template, queues=(*template.queues, *(own_queue(queue, name) for queue in template.queues)))
     pool = Pool(name, new_prefix(name), mesh, socket.gethostname(), folder, request.max_jobs, template, pace)
     try:
-        pool_text(pool)
+        POOLS.fields_of(pool)
     except UnicodeEncodeError as problem:
         raise UsageError(f"{problem.object!r} is not in UTF-8, so a pool cannot keep it") from None
     return pool

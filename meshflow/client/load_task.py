@@ -48,12 +48,12 @@ from meshflow.packing.environments import Environments, packing_with
 from meshflow.packing.relative_paths import working_in
 from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pack_dag
 from meshflow.pickling import pickler
-from meshflow.protocol import wire
+from meshflow.protocol import catalog, wire
+from meshflow.protocol.catalog import DEFINITIONS
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.parts import DATA
 from meshflow.protocol.profile import profile_of
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
+from meshflow.protocol.requests import GetBlob, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.data import save_data
 from meshflow.session.runs.placement import placed_like
@@ -185,7 +185,7 @@ class LoadTask(BaseTask):
 
     def _store(self, client: Session, run: RunId, result: Submission) -> None:
         marker = dag_run_id(run, _DEFINITIONS)
-        exists, stored = client.mesh.perform([LoadRun(marker), GetBlob(run, "workflow")])
+        exists, stored = client.mesh.perform([catalog.load(marker), GetBlob(run, "workflow")])
         if exists or not isinstance(stored, bytes):  # In the second case, the run was removed.
             return
         spec = wire.decode(WorkflowSpec, stored)
@@ -198,9 +198,8 @@ class LoadTask(BaseTask):
         blobs = {f"dag/{name}": wire.encode(definition) for name, definition in result.dags.items()}
         if sum(map(len, blobs.values())) > _MAX_INLINE_BYTES:
             requests, blobs = [*requests, *(PutBlob(run, key, data) for key, data in blobs.items())], {}
-        now = time.time()
-        record = RunRecord(marker, _DEFINITIONS, "", "", _DEFINITIONS, State.COMPLETED, created_at=now, ended_at=now)
-        for request in (*requests, CreateRun(record, blobs)):
+        creation = DEFINITIONS.put(marker, _DEFINITIONS, None, time.time(), blobs=blobs)
+        for request in (*requests, creation):
             if isinstance(answer := client.ask(request), Refused):
                 raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
 

@@ -23,24 +23,22 @@ from meshflow.client.watches import MAX_PARALLEL, QUIET_S, existing_runs, make_w
 from meshflow.config.cron import CronCalendar, check_steps, find_zone
 from meshflow.config.durations import Duration
 from meshflow.core.reasons import Reason, of_schedule
-from meshflow.core.upkeep.schedules import as_schedule, last_run
+from meshflow.core.upkeep.schedules import last_run
 from meshflow.core.upkeep.watches import EXISTING, STATUS, reason_of
 from meshflow.errors import StoreUnavailable, UsageError
-from meshflow.ids import SCHEDULES, RunId, new_run_id
+from meshflow.ids import RunId, new_run_id
 from meshflow.interpreter.variable_reads import record_variable_reads
-from meshflow.protocol import wire
+from meshflow.protocol import catalog, wire
+from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, as_schedule
+from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, WatchStatus
 from meshflow.protocol.graph import Placement
-from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, State, WatchStatus
 from meshflow.protocol.requests import (
     CreateRun,
     GetBlob,
-    ListRuns,
     LoadRun,
     PutBlob,
     Refused,
-    RemoveRun,
     Request,
-    UpdateRun,
 )
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
@@ -219,8 +217,8 @@ class Schedules:
         arguments = {name: value for name, value in submission.arguments.items() if name not in names}
         schedule, there = Schedule("", "UTC", tuple(submission.dags), watch=watch), existing_runs(id, watch)
         notes = [] if existing else [PutBlob(id, EXISTING, "\n".join(there).encode())]
-        record = self._create(id, dataclasses.replace(submission, arguments=arguments), schedule, keep_going, notes)
-        return replace(_plan(record, None), existing_count=len(there))
+        entry = self._create(id, dataclasses.replace(submission, arguments=arguments), schedule, keep_going, notes)
+        return replace(_plan(entry, None), existing_count=len(there))
 
     def _with_loader(
         self,
@@ -236,7 +234,7 @@ class Schedules:
 
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()
-    ) -> RunRecord:
+    ) -> Entry[Recurring]:
         record, requests = creation_requests(submission, id, time.time(), keep_going=keep_going)
         record = as_schedule(replace(record, arguments=_fixed_arguments(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
@@ -251,21 +249,21 @@ class Schedules:
         except (NoMesh, StoreUnavailable) as problem:
             problem.message += "; whether the schedule was kept is not known, so look first: meshflow schedule list"
             raise
-        return record
+        return SCHEDULES.read(record)[0]
 
     def all(self) -> list[Plan]:
         """All schedules, the newest first."""
-        return self._plans(self._records())
+        return self._plans(self._entries())
 
-    def _plans(self, records: Sequence[RunRecord]) -> list[Plan]:
+    def _plans(self, entries: Sequence[Entry[Recurring]]) -> list[Plan]:
         perform = self._client.mesh.perform
-        blobs = perform([GetBlob(record.run, STATUS) for record in records])
+        blobs = perform([GetBlob(entry.id, STATUS) for entry in entries])
         reports = [wire.decode(WatchStatus, blob) if isinstance(blob, bytes) else None for blob in blobs]
-        pairs = list(zip(records, reports, strict=True))
-        last = perform([LoadRun((status and status.last_run) or last_run(record)) for record, status in pairs])
+        pairs = list(zip(entries, reports, strict=True))
+        last = perform([LoadRun((status and status.last_run) or last_run(entry)) for entry, status in pairs])
         return [
-            _plan(record, run if isinstance(run, RunRecord) else None, status)
-            for (record, status), run in zip(pairs, last, strict=True)
+            _plan(entry, run if isinstance(run, RunRecord) else None, status)
+            for (entry, status), run in zip(pairs, last, strict=True)
         ]
 
     def explain(self, reference: str) -> Reason:
@@ -280,41 +278,39 @@ class Schedules:
             NotFound: there is no such schedule.
             Ambiguous: several schedules match.
         """
-        found = self._find(reference).run
-        self._client.ask(RemoveRun(found))
+        found = self._find(reference).id
+        self._client.ask(catalog.remove(found))
         sweep(self._client.mesh.perform)
         return found
 
     def pause(self, reference: str) -> RunId:
         """Start no runs of a schedule until `resume`. Returns the id of the schedule. Raises: as `remove`."""
-        return self._set_state(reference, State.STOPPED)
+        return self._switch(reference, is_active=False)
 
     def resume(self, reference: str) -> RunId:
         """Continue a paused schedule, and return its id. Times during the pause do not count as missed; files that
         have arrived get their runs. Raises: as `remove`."""
-        return self._set_state(reference, State.COMPLETED)
+        return self._switch(reference, is_active=True)
 
-    def _set_state(self, reference: str, state: State) -> RunId:
+    def _switch(self, reference: str, *, is_active: bool) -> RunId:
         is_done = False
         while not is_done:  # unless a run was made in between
             found = self._find(reference)
-            update = UpdateRun(found.run, max(found.epoch, int(time.time())), state)
-            is_done = found.state is state or self._client.ask(update) is True
-        return found.run
+            update = catalog.switch_schedule(found.id, max(found.epoch, int(time.time())), is_active=is_active)
+            is_done = found.is_active == is_active or self._client.ask(update) is True
+        return found.id
 
-    def _records(self) -> list[RunRecord]:
-        found = self._client.ask(ListRuns(parent=SCHEDULES))
-        assert isinstance(found, tuple)
-        return list(found)
+    def _entries(self) -> list[Entry[Recurring]]:
+        return SCHEDULES.read(self._client.ask(SCHEDULES.all()))
 
-    def _find(self, reference: str) -> RunRecord:
-        records = self._records()
-        found = [record for record in records if record.name == reference]
-        found = found or [record for record in records if reference and record.run.startswith(reference)]
+    def _find(self, reference: str) -> Entry[Recurring]:
+        entries = self._entries()
+        found = [entry for entry in entries if entry.name == reference]
+        found = found or [entry for entry in entries if reference and entry.id.startswith(reference)]
         if not found:
             raise NotFound(f"there is no schedule {reference!r}", "list them: meshflow schedule list")
         if len(found) > 1:
-            listed = ", ".join(f"{record.run} ({record.name})" for record in found)
+            listed = ", ".join(f"{entry.id} ({entry.name})" for entry in found)
             raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; give more of the id")
         return found[0]
 
@@ -327,21 +323,22 @@ def _fixed_arguments(arguments: dict[str, object], submission: "Submission") -> 
     return {name: value for name, value in arguments.items() if name in recipe.arguments or name not in dates}
 
 
-def _plan(record: RunRecord, last: RunRecord | None, status: WatchStatus | None = None) -> Plan:
-    assert record.schedule is not None, record
-    is_paused = record.state is State.STOPPED
-    if record.schedule.watch is not None:
-        next_at, reason = math.inf, reason_of(record, status, time.time())
+def _plan(entry: Entry[Recurring], last: RunRecord | None, status: WatchStatus | None = None) -> Plan:
+    is_paused = not entry.is_active
+    if entry.value.schedule.watch is not None:
+        next_at, reason = math.inf, reason_of(entry, status, time.time())
     else:
-        next_at = math.inf if is_paused else CronCalendar().next_time(record.schedule, int(time.time()))
-        reason = of_schedule(record, last, CronCalendar().next_time(record.schedule, record.epoch), time.time())
+        next_at = math.inf if is_paused else CronCalendar().next_time(entry.value.schedule, int(time.time()))
+        reason = of_schedule(entry, last, CronCalendar().next_time(entry.value.schedule, entry.epoch), time.time())
     return Plan(
-        id=record.run,
-        workflow=record.name,
-        schedule=record.schedule,
-        arguments=record.arguments,
+        id=entry.id,
+        workflow=entry.name,
+        schedule=entry.value.schedule,
+        arguments=entry.value.arguments,
         is_paused=is_paused,
-        next_at=None if next_at == math.inf else datetime.fromtimestamp(next_at, find_zone(record.schedule.timezone)),
+        next_at=None
+        if next_at == math.inf
+        else datetime.fromtimestamp(next_at, find_zone(entry.value.schedule.timezone)),
         last=last,
         reason=reason,
     )

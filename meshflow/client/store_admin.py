@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING
 from meshflow.config.config import Config, store_url
 from meshflow.core.replicas import candidates
 from meshflow.errors import StoreUnavailable, UsageError
-from meshflow.ids import FLOWS, KEYSPACE
+from meshflow.ids import KEYSPACE
 from meshflow.network.folder import find_key, runtime_folder, state_folder
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.remote_host import is_added
+from meshflow.protocol.catalog import FLOWS
 from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.requests import CreateRun, ListNodes, ListRuns, PutBlob, ReadLog, RegisterNode
@@ -74,8 +75,8 @@ class StoreAdmin:
         """
         registered, has_keys = [], False
         for item in read_backup(file):
-            if isinstance(item, CreateRun) and item.record.parent == FLOWS:
-                registered.append(item.record)
+            if isinstance(item, CreateRun):
+                registered += FLOWS.read(item.record)
             has_keys |= isinstance(item, PutBlob) and item.run == KEYSPACE
             if self.is_replicated or is_mongo(self._url):
                 from meshflow.store.mongo import check_fits

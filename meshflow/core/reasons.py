@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from meshflow.core.run.counts import state_of
 from meshflow.core.run.needs import memory_option
 from meshflow.ids import RunId
+from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
@@ -291,19 +292,16 @@ def within_limits(dag_run: RunId, reason: Reason, nodes: Sequence[Node]) -> Reas
     return replace(reason, because=tuple(within_limits(dag_run, each, nodes) for each in reason.because))
 
 
-def of_schedule(record: RunRecord, last: RunRecord | None, due_at: float, now: float) -> Reason:
+def of_schedule(entry: Entry[Recurring], last: RunRecord | None, due_at: float, now: float) -> Reason:
     """Why a schedule starts no run now. `due_at` is its first time that has no run yet, and may be infinite."""
-    assert record.schedule is not None, record
-    subject = f"schedule of {record.name!r}"
-    if record.state is State.STOPPED:
-        return Reason("paused_run", subject, "is paused", fix=f"meshflow schedule resume {record.run}")
+    subject = f"schedule of {entry.name!r}"
+    if not entry.is_active:
+        return Reason("paused_run", subject, "is paused", fix=f"meshflow schedule resume {entry.id}")
     if due_at == math.inf:
-        return Reason("completed", subject, "has no further time", record.ended_at)
+        return Reason("completed", subject, "has no further time", entry.used_at)
     if due_at > now:
-        return Reason(
-            "scheduled_later", subject, f"starts a run at {_format_time(due_at, now)}", record.ended_at, due_at
-        )
-    if record.schedule.overlaps or last is None or last.state.is_final:
+        return Reason("scheduled_later", subject, f"starts a run at {_format_time(due_at, now)}", entry.used_at, due_at)
+    if entry.value.schedule.overlaps or last is None or last.state.is_final:
         return Reason("starting", subject, "is about to start a run", due_at)
     text = f"waits: limit reached: it has one run at a time, and run {last.run} has not ended"
     return Reason("limit_reached", subject, text, due_at, fix=f"meshflow cancel {last.run}")

@@ -1,14 +1,13 @@
 """Registered flows in the store of the mesh. Each has a name and a version, and runs without its files.
 
-A version has a record like an ended run, and a blob with its content. No list of runs shows it, because its parent is
-not a run. `core/upkeep/result_generations.py` stores results in the same way.
+A version is an entry of `protocol/catalog.py`, with a blob for its content.
 
 Invariants:
-1. The versions of a name are 1, 2, 3 and so on. The id of a record is computed from name and version, and the store
+1. The versions of a name are 1, 2, 3 and so on. The id of an entry is computed from name and version, and the store
    creates it only once. If two clients want the next version, one gets it, and the other tries again.
 2. Each content has only one version, because a new version is created only after all existing ones were compared.
-3. No cleaning removes a version: it has a record, and is not among the ended runs.
-4. When a version is removed, its record stays with the state SKIPPED, so that its number is never used again. Its
+3. No cleaning removes a version.
+4. When a version is removed, its entry stays, inactive, so that its number is never used again. Its
    content is removed at once, like the values of a run.
 """
 
@@ -26,10 +25,10 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.ids import FLOWS, RunId
+from meshflow.ids import RunId
 from meshflow.pickling import pickler
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns, Refused, RemoveDocument, UpdateRun
+from meshflow.protocol.catalog import FLOWS, Entry, FlowVersion, retire_flow
+from meshflow.protocol.requests import GetBlob, Refused, RemoveDocument
 from meshflow.session.runs.session import Session
 
 _ID_BYTES = 12
@@ -70,29 +69,16 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
     key = digest_of([description, *(part for flow in flows.values() for part in flow.fingerprint_parts())])
     data = pickler.dumps((description, {flow: shipped.plain() for flow, shipped in flows.items()}))
     while True:
-        records = _records(client, name)
-        for record in records:
-            if record.state is State.COMPLETED and record.arguments["content"] == key:
-                return _registration(record)
-        version = len(records) + 1
-        now = time.time()
-        record = RunRecord(
-            run=_record_id(name, version),
-            name=name,
-            workflow=name,
-            queue="",
-            parent=FLOWS,
-            state=State.COMPLETED,
-            created_at=now,
-            ended_at=now,
-            arguments={
-                **{"version": version, "content": key, "python": _PYTHON},
-                "is_composed": "composing_flows" in description,
-            },
-        )
+        versions = FLOWS.read(client.ask(FLOWS.all(name)))
+        for each in versions:
+            if each.is_active and each.value.content == key:
+                return _registration(each)
+        new = FlowVersion(len(versions) + 1, key, _PYTHON, "composing_flows" in description)
         # Each content has its own key, because MongoDB stores blobs before their record, perhaps for two clients at
         # once.
-        answer = client.ask(CreateRun(record, {_blob_key(key): data}))
+        answer = client.ask(
+            FLOWS.put(_entry_id(name, new.version), name, new, time.time(), blobs={_blob_key(key): data})
+        )
         if isinstance(answer, Refused):
             raise UsageError(f"flow {name!r} cannot be registered: {answer.reason}")
 
@@ -104,7 +90,7 @@ def registrations(client: Session, name: str | None = None) -> list[Registration
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
     check_blocking(client)
-    present = [_registration(record) for record in _records(client, name) if record.state is State.COMPLETED]
+    present = [_registration(each) for each in FLOWS.read(client.ask(FLOWS.all(name))) if each.is_active]
     return sorted(present, key=lambda each: (each.name, each.version))
 
 
@@ -120,8 +106,8 @@ def unregister(name: str, version: int | None = None, *, client: Session) -> lis
     if not found:
         find_registration(client, name)
     for each in found:
-        run = _record_id(name, each.version)
-        client.mesh.perform([UpdateRun(run, 0, state=State.SKIPPED), RemoveDocument(run)])
+        run = _entry_id(name, each.version)
+        client.mesh.perform([retire_flow(run), RemoveDocument(run)])
     return found
 
 
@@ -157,7 +143,7 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
         raise RegisteredFlowUnreadable(
             f"flow {registration} was registered from Python {registration.python}, and this is {_PYTHON}; {advice}"
         )
-    data = client.ask(GetBlob(_record_id(registration.name, registration.version), _blob_key(registration.content)))
+    data = client.ask(GetBlob(_entry_id(registration.name, registration.version), _blob_key(registration.content)))
     if not isinstance(data, bytes):
         raise RegisteredFlowUnreadable(f"the content of flow {registration} is gone from the store; {advice}")
     try:
@@ -170,22 +156,13 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
         ) from exc
 
 
-def _records(client: Session, name: str | None) -> list[RunRecord]:
-    """The records of all existing and former versions."""
-    found = client.ask(ListRuns(parent=FLOWS, workflow=name))
-    assert isinstance(found, tuple)
-    return list(found)
-
-
 def _blob_key(content: str) -> str:
     return f"value/{content}"
 
 
-def _record_id(name: str, version: int) -> RunId:
+def _entry_id(name: str, version: int) -> RunId:
     return RunId(blake2b(f"flow/{name}/{version}".encode(), digest_size=_ID_BYTES).hexdigest())
 
 
-def _registration(record: RunRecord) -> Registration:
-    fields: dict[str, Any] = record.arguments
-    at = datetime.fromtimestamp(record.created_at, UTC)
-    return Registration(record.name, fields["version"], fields["content"], fields["python"], fields["is_composed"], at)
+def _registration(entry: Entry[FlowVersion]) -> Registration:
+    return Registration(entry.name, *entry.value, datetime.fromtimestamp(entry.created_at, UTC))

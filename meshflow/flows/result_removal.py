@@ -1,7 +1,7 @@
 """Removes saved results from the store, with the same rules as `meshflow gc` for runs.
 
-The record is removed first, but only if the result was not saved again in the meantime, and then its content. If the
-process is killed in between, the content has no record. The next removal deletes it if it is old enough, because a new
+The entry is removed first, but only if the result was not saved again in the meantime, and then its content. If the
+process is killed in between, the content has no entry. The next removal deletes it if it is old enough, because a new
 one may belong to a result that is just being saved.
 """
 
@@ -14,9 +14,11 @@ from meshflow.config.durations import Duration, seconds_with_unit
 from meshflow.core.upkeep.cleaner import ORPHAN_S
 from meshflow.errors import UsageError
 from meshflow.flows.clients import check_blocking
-from meshflow.flows.saved_result import CONTENTS, RESULTS, ResultRef, content_of
-from meshflow.protocol.records import RunRecord
-from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
+from meshflow.flows.saved_result import ResultRef
+from meshflow.ids import RunId
+from meshflow.protocol import catalog
+from meshflow.protocol.catalog import CONTENTS, RESULTS, Entry
+from meshflow.protocol.requests import Answer, Request
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.session import Session
 
@@ -41,7 +43,7 @@ def remove_results(
     saved_before = None if older_than is None else now - read("older_than", seconds_with_unit, older_than)
     removed = remove_result_records(client.mesh.perform, flow, saved_before, keep, now)
     sweep(client.mesh.perform)
-    return [ResultRef(record.name, record.run) for record in removed]
+    return [ResultRef(each.name, each.id) for each in removed]
 
 
 def remove_result_records(
@@ -52,26 +54,23 @@ def remove_result_records(
     wall_at: float,
     *,
     is_dry: bool = False,
-) -> list[RunRecord]:
-    """Remove results from the store that `perform` uses, and return their records. The next sweeps remove their
+) -> list[Entry[RunId]]:
+    """Remove results from the store that `perform` uses, and return their entries. The next sweeps remove their
     contents. `saved_before` and `wall_at` (the current time) are wall clock. `is_dry`: only find them."""
-    results, contents = (
-        [record for record in found if isinstance(record, RunRecord)]
-        for found in perform([ListRuns(parent=RESULTS), ListRuns(parent=CONTENTS)])
-        if isinstance(found, tuple)
-    )
+    answers = perform([RESULTS.all(), CONTENTS.all()])
+    results, contents = RESULTS.read(answers[0]), CONTENTS.read(answers[1])
     seen: Counter[str] = Counter()
     expired = []
-    for record in results:
-        seen[record.name] += 1
-        is_old = saved_before is None or (record.ended_at or 0.0) < saved_before
-        if flow in (None, record.name) and is_old and (keep is None or seen[record.name] > keep):
-            expired.append(record)
+    for each in results:
+        seen[each.name] += 1
+        is_old = saved_before is None or each.used_at < saved_before
+        if flow in (None, each.name) and is_old and (keep is None or seen[each.name] > keep):
+            expired.append(each)
     if is_dry:
         return expired
-    answers = perform([RemoveRun(record.run, ended_at=record.ended_at) for record in expired])
-    removed = [record for record, is_removed in zip(expired, answers, strict=True) if is_removed is True]
-    used = {content_of(record) for record in results}
-    orphans = [each.run for each in contents if each.run not in used and each.created_at < wall_at - ORPHAN_S]
-    perform([RemoveRun(content) for content in (*map(content_of, removed), *orphans)])
+    answers = perform([catalog.remove(each.id, each.used_at) for each in expired])
+    removed = [each for each, is_removed in zip(expired, answers, strict=True) if is_removed is True]
+    used = {each.value for each in results}
+    orphans = [each.id for each in contents if each.id not in used and each.created_at < wall_at - ORPHAN_S]
+    perform([catalog.remove(content) for content in (*(each.value for each in removed), *orphans)])
     return removed

@@ -3,15 +3,13 @@
     ref = save_result(context.workflow_name, inputs={"count": 3}, outputs={"mean": [4.0, 5.0]})
 
 A task returns the reference, which is small. A mapping of the type `db` selects a value from the record for the next
-flow. Each result has a record like an ended run, as registered flows have (`registry.py`). The record refers to the
-content, which is the document of another such record. With MongoDB, any client can read it in the collection
-`workflow-data`.
+flow. Each result is an entry of `protocol/catalog.py`. It refers to the content, which is the document of another
+entry. With MongoDB, any client can read it in the collection `workflow-data`.
 
 Invariants:
 1. The id of a result is computed from flow, inputs and outputs. So the same result exists only once, however often it
    is saved.
-2. A result never changes, and no cleaning of runs removes it. The end time in its record is the last time when it was
-   saved.
+2. A result never changes, and no cleaning of runs removes it. Its `used_at` is the last time when it was saved.
 3. The id of a content is never reused. So when the content of a removed result is deleted later, this cannot affect the
    same result if it was saved again in the meantime (`result_removal.py`).
 """
@@ -20,7 +18,7 @@ import random
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
@@ -29,14 +27,12 @@ from meshflow.errors import UsageError
 from meshflow.flows.clients import check_blocking
 from meshflow.flows.plain_values import from_plain, to_plain
 from meshflow.ids import RunId, new_run_id
-from meshflow.protocol import wire
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import CreateRun, GetField, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
+from meshflow.protocol import catalog, wire
+from meshflow.protocol.catalog import CONTENTS, RESULTS
+from meshflow.protocol.requests import GetField, Refused
+from meshflow.protocol.structs import replace
 from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
-
-RESULTS, CONTENTS = RunId("results"), RunId("contents")
-"""The parents in the records of results and of their contents. There are no such runs."""
 
 _ID_BYTES = 12
 
@@ -76,17 +72,15 @@ def save_result(
     run = RunId(blake2b(encoded, digest_size=_ID_BYTES).hexdigest())
     now = time.time()
     with _session(client) as mesh:
-        if mesh.ask(UpdateRun(run, 0, ended_at=now)) is not True:
+        if mesh.ask(catalog.mark_used(run, now)) is not True:
             content_id = new_run_id(random.SystemRandom())
-            content = RunRecord(content_id, flow, flow, "", CONTENTS, State.COMPLETED, created_at=now, ended_at=now)
-            record = replace(content, run=run, parent=RESULTS, arguments={"content": content_id})
-            answer = mesh.ask(CreateRun(content, {}, {"meta": {"name": flow}, "data": data}))
+            content = CONTENTS.put(content_id, flow, None, now)
+            answer = mesh.ask(replace(content, document={"meta": {"name": flow}, "data": data}))
             if isinstance(answer, Refused):
                 raise UsageError(f"the result of flow {flow!r} cannot be saved: {answer.reason}")
-            mesh.ask(CreateRun(record, {}))
-            present = mesh.ask(LoadRun(run))
-            if isinstance(present, RunRecord) and content_of(present) != content_id:
-                mesh.ask(RemoveRun(content_id))  # Another client has just saved the same result.
+            mesh.ask(RESULTS.put(run, flow, content_id, now))
+            if any(each.value != content_id for each in RESULTS.read(mesh.ask(catalog.load(run)))):
+                mesh.ask(catalog.remove(content_id))  # Another client has just saved the same result.
     return ResultRef(flow, run)
 
 
@@ -97,15 +91,13 @@ def load_result(ref: ResultRef, *, client: Session | None = None) -> Result:
         NotFound: the store of this mesh does not have it.
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
-    found: object = None
     with _session(client) as mesh:
-        record = mesh.ask(LoadRun(RunId(ref.id)))
-        if isinstance(record, RunRecord) and record.parent == RESULTS:
-            found = mesh.ask(GetField(content_of(record), "data", ""))
-    if not isinstance(record, RunRecord) or not isinstance(found, tuple):
-        raise NotFound(f"the store of this mesh has no result {ref.id} of flow {ref.flow!r}; was it saved in another?")
-    data = from_plain(found[1])
-    return Result(record.name, data["inputs"], data["outputs"], datetime.fromtimestamp(record.created_at, UTC))
+        for entry in RESULTS.read(mesh.ask(catalog.load(RunId(ref.id)))):
+            found = mesh.ask(GetField(entry.value, "data", ""))
+            if isinstance(found, tuple):
+                data, saved_at = from_plain(found[1]), datetime.fromtimestamp(entry.created_at, UTC)
+                return Result(entry.name, data["inputs"], data["outputs"], saved_at)
+    raise NotFound(f"the store of this mesh has no result {ref.id} of flow {ref.flow!r}; was it saved in another?")
 
 
 def saved_results(flow: str | None = None, *, client: Session, limit: int | None = None) -> list[ResultRef]:
@@ -115,9 +107,7 @@ def saved_results(flow: str | None = None, *, client: Session, limit: int | None
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
     check_blocking(client)
-    records = client.ask(ListRuns(parent=RESULTS, workflow=flow, limit=limit))
-    assert isinstance(records, tuple)
-    return [ResultRef(record.name, record.run) for record in records]
+    return [ResultRef(each.name, each.id) for each in RESULTS.read(client.ask(RESULTS.all(flow, limit)))]
 
 
 @contextmanager
@@ -128,11 +118,6 @@ def _session(client: Session | None) -> Iterator[Session]:
         return
     with Session() as own:
         yield own
-
-
-def content_of(record: RunRecord) -> RunId:
-    """The id of the record with the content of a result."""
-    return RunId(str(record.arguments["content"]))
 
 
 def _canonical(value: object) -> object:

@@ -13,14 +13,14 @@ from hashlib import blake2b
 from pathlib import Path
 
 from meshflow.core.pools import submitter_of
-from meshflow.ids import POOLS, RunId
+from meshflow.ids import RunId
 from meshflow.machines import batch
 from meshflow.network.folder import ADDRESSES_FILE
+from meshflow.protocol import catalog
+from meshflow.protocol.catalog import POOLS, change_pool, pools_in
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member
-from meshflow.protocol.pools import Pool, pool_text, pools_in
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, RemoveRun, UpdateRun
+from meshflow.protocol.pools import Pool
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.base import Store
@@ -37,7 +37,7 @@ def new_prefix(name: str) -> str:
 
 def read_pools(store: Store) -> list[Pool]:
     """All pools, from the oldest."""
-    return [pool for _, pool in pools_in(store.perform([ListRuns(parent=POOLS)])[0])]
+    return [each.value for each in pools_in(store.perform([POOLS.all()])[0])]
 
 
 def _id_of(name: str) -> RunId:
@@ -47,17 +47,17 @@ def _id_of(name: str) -> RunId:
 def claim(store: Store, name: str) -> tuple[int, Pool] | None:
     """Become the writer of a pool. Returns the epoch for `save`, and the pool; None: there is none."""
     run, epoch = _id_of(name), -1
-    found = pools_in(store.perform([LoadRun(run)])[0])
-    while found and found[0][0].epoch != epoch:
+    found = pools_in(store.perform([catalog.load(run)])[0])
+    while found and found[0].epoch != epoch:
         # Rivals choose different epochs, and a pool that is made again does not repeat those of its predecessor.
-        epoch = max(found[0][0].epoch, time.time_ns() // 1000) + random.SystemRandom().randrange(1, 1 << 24)
-        found = pools_in(store.perform([UpdateRun(run, epoch), LoadRun(run)])[1])
-    return (epoch, found[0][1]) if found else None
+        epoch = max(found[0].epoch, time.time_ns() // 1000) + random.SystemRandom().randrange(1, 1 << 24)
+        found = pools_in(store.perform([change_pool(run, epoch), catalog.load(run)])[1])
+    return (epoch, found[0].value) if found else None
 
 
 def save(store: Store, epoch: int, pool: Pool) -> bool:
     """Write a pool. Returns False if it has another writer by now, or is removed."""
-    return store.perform([UpdateRun(_id_of(pool.name), epoch, reason=pool_text(pool))])[0] is True
+    return store.perform([change_pool(_id_of(pool.name), epoch, pool)])[0] is True
 
 
 def _change(store: Store, name: str, change: Callable[[Pool], Pool]) -> Pool | None:
@@ -69,10 +69,8 @@ def _change(store: Store, name: str, change: Callable[[Pool], Pool]) -> Pool | N
 
 def put_pool(store: Store, pool: Pool) -> Pool:
     """Save a new pool. If there is one of this name, it keeps its jobs. Returns what was saved."""
-    now = time.time()
-    record = RunRecord(_id_of(pool.name), pool.name, pool.name, "", POOLS, State.COMPLETED, pool_text(pool))
-    record = replace(record, epoch=time.time_ns() // 1000, created_at=now, ended_at=now)
-    if store.perform([CreateRun(record, {})])[0] is True:
+    creation = POOLS.put(_id_of(pool.name), pool.name, pool, time.time(), epoch=time.time_ns() // 1000)
+    if store.perform([creation])[0] is True:
         return pool
     return _change(store, pool.name, lambda old: updated(old, pool)) or put_pool(store, pool)
 
@@ -112,7 +110,7 @@ class PoolCloser:
         while any(each.name == name for each in read_pools(self._store)):
             if time.monotonic() >= give_up_at:
                 self._drain(pool)
-                self._store.perform([RemoveRun(_id_of(name))])
+                self._store.perform([catalog.remove(_id_of(name))])
                 is_left = pool.jobs and pool.mesh == mesh_name
                 return f"on {pool.host}, cancel its pending jobs, named {pool.prefix}NUMBER" if is_left else ""
             time.sleep(_POLL_S)
@@ -128,7 +126,7 @@ class PoolCloser:
         draining = self._drain(pool)  # Also if they are cancelled, so that `wait` knows that they will leave.
         jobs = [job for job in (batch.list_jobs(pool) if pool.jobs else ()) if pool.number_of(job.name) is not None]
         batch.cancel(pool, [job.id for job in jobs if self._at_once or job.name not in draining])
-        self._store.perform([RemoveRun(_id_of(pool.name))])
+        self._store.perform([catalog.remove(_id_of(pool.name))])
 
     def wait(self, notify: Callable[[str], None]) -> None:
         """Wait until the nodes of the stopped pools have left, because they need the others to hand over their work."""

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
@@ -22,7 +22,7 @@ from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.core.worker import signals
 from meshflow.event_log import log_event, log_problem
-from meshflow.ids import POOLS, SCHEDULES, NodeId, is_calls, workflow_of
+from meshflow.ids import NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.inspectors import Inspectors
@@ -35,6 +35,7 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
@@ -86,6 +87,9 @@ from meshflow.values.large_rows import largest_of, save_rows, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, size_error
 from meshflow.values.shelf import Shelf
 
+if TYPE_CHECKING:
+    from meshflow.protocol.pools import Pool
+
 _RECEIVE_LIMIT = 256
 """The maximum number of messages in one turn, so that timers and task processes are not delayed."""
 
@@ -94,7 +98,7 @@ _POLL_S = 1.0
 s."""
 
 
-_SCHEDULE_SCAN = ListRuns(parent=SCHEDULES), ListRuns(parent=POOLS)
+_SCHEDULE_SCAN = SCHEDULES.all(), POOLS.all()
 
 _ALONE_S = 5.0
 """After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
@@ -125,9 +129,9 @@ class NodeLoop:
         """Called with the end of each workflow run that this node has managed."""
         self.on_open_runs: Callable[[Sequence[RunRecord]], None] | None = None
         """Called with the open runs whenever this node has read them for itself."""
-        self.on_schedules: Callable[[Sequence[RunRecord]], None] = lambda _: None
+        self.on_schedules: Callable[[Sequence[Entry[Recurring]]], None] = lambda _: None
         """Called with all schedules whenever this node has read them."""
-        self.on_pools: Callable[[Sequence[RunRecord]], None] = lambda _: None
+        self.on_pools: Callable[[Sequence[Pool]], None] = lambda _: None
         """The same for pools."""
         self._loop, self._shelf = loop, shelf
         self._max_value_bytes = supervisor_settings.max_value_bytes
@@ -367,8 +371,8 @@ class NodeLoop:
             if self.on_open_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
                 self.on_open_runs(answers[0])
             elif requests == _SCHEDULE_SCAN and isinstance(answers[0], tuple) and isinstance(answers[1], tuple):
-                self.on_schedules(answers[0])
-                self.on_pools(answers[1])
+                self.on_schedules(SCHEDULES.read(answers[0]))
+                self.on_pools([each.value for each in pools_in(answers[1])])
             self._wake()
 
         def refuse(problem: str) -> None:

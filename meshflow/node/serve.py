@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from meshflow.config.cron import CronCalendar
 from meshflow.core.lifetime import IDLE_S
@@ -53,7 +54,6 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.member import Destination, Endpoints, Member, upgrade_steps
-from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
@@ -65,6 +65,9 @@ from meshflow.system import host_resources, pinned_code
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
+
+if TYPE_CHECKING:
+    from meshflow.protocol.pools import Pool
 
 _LOG = logging.getLogger("meshflow.node")
 
@@ -373,8 +376,8 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
     )
 
 
-def _follow_pools(shell: NodeLoop, side_processes: SideProcesses, records: Sequence[RunRecord]) -> None:
-    offers, addresses = side_processes.update_pools(records)
+def _follow_pools(shell: NodeLoop, side_processes: SideProcesses, pools: Sequence["Pool"]) -> None:
+    offers, addresses = side_processes.update_pools(pools)
     if offers != shell.node.membership.me.pools:
         shell.update_self(pools=offers)
     if addresses:

@@ -3,14 +3,18 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from meshflow.core.membership.view import MAX_RECORD_LENGTH, record_length
 from meshflow.event_log import log_problem
 from meshflow.ids import NodeId
 from meshflow.node.side_process import side_process
+from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.member import Member, PoolOffer
-from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import Struct, replace
+
+if TYPE_CHECKING:
+    from meshflow.protocol.pools import Pool
 
 _SPARE_LENGTH = 128
 """The other texts in the record of a member may grow by this much."""
@@ -39,25 +43,24 @@ class SideProcesses:
         """By service and subject."""
         self._is_closed = False
 
-    def update_watches(self, schedules: Sequence[RunRecord]) -> None:
+    def update_watches(self, schedules: Sequence[Entry[Recurring]]) -> None:
         """The node has read all schedules."""
         if schedules or self._tasks["watcher"]:
             from meshflow.core.upkeep.watches import watcher_of  # Few meshes have schedules.
 
             me, alive = self._me().id, self._alive()
-            own = [record for record in schedules if watcher_of(record, alive) == me]
-            self._keep("watcher", {record.run: f"watch {record.run} of {record.name!r}" for record in own})
+            own = [each for each in schedules if watcher_of(each, alive) == me]
+            self._keep("watcher", {each.id: f"watch {each.id} of {each.name!r}" for each in own})
 
-    def update_pools(self, records: Sequence[RunRecord]) -> tuple[tuple[PoolOffer, ...], list[str]]:
+    def update_pools(self, pools: Sequence["Pool"]) -> tuple[tuple[PoolOffer, ...], list[str]]:
         """The node has read all pools. Returns what it must announce of its own ones, and the addresses of their
         nodes, which may only know a node that is gone."""
-        if not (records or self._tasks["pool"]):
+        if not (pools or self._tasks["pool"]):
             return (), []
         from meshflow.core.pools import offer_of, submitter_of  # Few meshes have pools.
-        from meshflow.protocol.pools import pools_in
 
         me, alive = self._me(), self._alive()
-        own = [pool for _, pool in pools_in(records) if submitter_of(pool, alive) == me.id]
+        own = [pool for pool in pools if submitter_of(pool, alive) == me.id]
         self._keep("pool", {pool.name: f"pool {pool.name!r}" for pool in own})
         offers = tuple(offer_of(pool) for pool in own if not pool.is_closed)
         while offers and record_length(replace(me, pools=offers)) > MAX_RECORD_LENGTH - _SPARE_LENGTH:

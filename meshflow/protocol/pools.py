@@ -1,14 +1,8 @@
-"""Pools as the store keeps them. A *pool* starts batch jobs, each with one guest, while tasks wait (`core/pools.py`).
-
-A pool has a record like an ended run, whose parent is `POOLS`, so no list of runs shows it and no cleaning removes it.
-The pool itself is JSON in the `reason` of the record, because every store refuses to change this for an old epoch.
-"""
+"""The values of pools. A *pool* starts batch jobs, each with one guest, while tasks wait (`core/pools.py`)."""
 
 from enum import Enum
 
-from meshflow.ids import POOLS
-from meshflow.protocol.records import RunRecord
-from meshflow.protocol.structs import Struct, field, msgspec
+from meshflow.protocol.structs import Struct, field
 
 
 def own_queue(queue: str, pool: str) -> str:
@@ -133,20 +127,3 @@ class Pool(Struct):
         """The number in the name of a job or node; None: it is not of this pool."""
         digits = name.removeprefix(self.prefix)
         return int(digits) if digits != name and digits.isdecimal() and len(digits) < 12 else None
-
-
-def pool_text(pool: Pool) -> str:
-    """The `reason` of its record."""
-    return msgspec.json.encode(pool).decode()
-
-
-def pools_in(records: object) -> list[tuple[RunRecord, Pool]]:
-    """The pools in an answer of the store, from the oldest. Those that this version cannot read are left out."""
-    found = []
-    for record in records if isinstance(records, tuple) else (records,):
-        if isinstance(record, RunRecord) and record.parent == POOLS:
-            try:
-                found.append((record, msgspec.json.decode(record.reason, type=Pool)))
-            except msgspec.DecodeError:
-                continue
-    return sorted(found, key=lambda each: (each[0].created_at, each[0].run))

@@ -6,14 +6,14 @@ from functools import partial
 from meshflow.core.membership.view import is_living
 from meshflow.core.pools import Scaler, demand_of, is_failing, jobs_wanted, submitter_of
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.ids import POOLS, NodeId
+from meshflow.ids import NodeId
 from meshflow.machines import batch
 from meshflow.machines.job_script import addresses_line, job_script, last_output, remove_old_output, write_addresses
 from meshflow.machines.pools import PoolCloser, claim, save
+from meshflow.protocol.catalog import POOLS, pools_in
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.member import Member
-from meshflow.protocol.pools import Pool, pools_in
-from meshflow.protocol.requests import ListRuns
+from meshflow.protocol.pools import Pool
 from meshflow.services.side_process import connect_to_node
 from meshflow.session.connection.mesh import Mesh
 from meshflow.views.nodes import NodeReport
@@ -75,14 +75,14 @@ class Submitter:
             OSError: the folder of the pool cannot be written.
         """
         scaler = self._scaler
-        found = pools_in(self._mesh.perform([ListRuns(parent=POOLS)])[0])
-        self.is_writer = any(record.epoch == self._epoch for record, _ in found)
+        found = pools_in(self._mesh.perform([POOLS.all()])[0])
+        self.is_writer = any(each.epoch == self._epoch for each in found)
         if not self.is_writer:
             return
         self._list_if_due()
         nodes = self._nodes()  # After the list, so that a job whose node has just joined is not taken for pending.
         living = [member for member, _ in nodes]
-        pools = [scaler.pool if record.epoch == self._epoch else pool for record, pool in found]
+        pools = [scaler.pool if each.epoch == self._epoch else each.value for each in found]
         active = [pool for pool in pools if pool is scaler.pool or submitter_of(pool, living)]
         wanted = jobs_wanted(active, demand_of([status for _, status in nodes if status is not None]))
         spare = scaler.observe(nodes, wanted[scaler.pool.name], time.monotonic())

@@ -7,7 +7,7 @@ It unpickles nothing: the first task of each run makes the dags for its file (`c
 import time
 from collections.abc import Mapping, Sequence
 
-from meshflow.core.upkeep.schedules import definition_keys, meta_of, run_record
+from meshflow.core.upkeep.schedules import definition_keys, meta_of
 from meshflow.core.upkeep.watches import (
     EXISTING,
     REPORT_S,
@@ -19,14 +19,14 @@ from meshflow.core.upkeep.watches import (
     Version,
     done_key,
     run_for,
-    watch_of,
 )
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
-from meshflow.protocol import wire
+from meshflow.protocol import catalog, wire
+from meshflow.protocol.catalog import SCHEDULES, run_record
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.records import RunRecord, State, WatchStatus
-from meshflow.protocol.requests import CreateRun, GetBlob, GetField, ListRuns, LoadRun, PutBlob, Refused
+from meshflow.protocol.records import WatchStatus
+from meshflow.protocol.requests import CreateRun, GetBlob, GetField, ListRuns, PutBlob, Refused
 from meshflow.protocol.structs import replace
 from meshflow.services.side_process import connect_to_node
 from meshflow.session.connection.mesh import Mesh
@@ -56,15 +56,17 @@ class Watcher:
 
     def __init__(self, mesh: Mesh, watch: RunId, node: str) -> None:
         self._mesh = mesh
-        record, data, existing, status = mesh.perform(
-            [LoadRun(watch), GetField(watch, "data", ""), GetBlob(watch, EXISTING), GetBlob(watch, STATUS)]
+        loaded, data, existing, status = mesh.perform(
+            [catalog.load(watch), GetField(watch, "data", ""), GetBlob(watch, EXISTING), GetBlob(watch, STATUS)]
         )
-        if not isinstance(record, RunRecord) or (found := watch_of(record)) is None or not isinstance(data, tuple):
+        entries = SCHEDULES.read(loaded)
+        found = entries[0].value.schedule.watch if entries else None
+        if found is None or not isinstance(data, tuple):
             raise UsageError(f"there is no watch {watch}")
-        keys = definition_keys(record)
+        keys = definition_keys(entries[0])
         blobs = mesh.perform([GetBlob(watch, key) for key in keys])
         self._blobs = {key: blob for key, blob in zip(keys, blobs, strict=True) if isinstance(blob, bytes)}
-        self._record, self._watch, self._data = record, found, data[1]
+        self._entry, self._watch, self._data = entries[0], found, data[1]
         self._existing = set(existing.decode().split()) if isinstance(existing, bytes) else set()
         self._folder, self._arrivals = WatchedFolder(found), Arrivals(found.quiet_s)
         self._last_run = wire.decode(WatchStatus, status).last_run if isinstance(status, bytes) else None
@@ -88,7 +90,7 @@ class Watcher:
 
     def _without_done(self, names: Sequence[str], files: Mapping[str, Sighting]) -> dict[str, Delivery | None]:
         """Those of the files of which the store knows no run, with the notes about files that they have replaced."""
-        watch, left = self._record.run, dict[str, Delivery | None]()
+        watch, left = self._entry.id, dict[str, Delivery | None]()
         for start in range(0, len(names), _ASKED_COUNT):
             runs = {name: run_for(watch, name, files[name].version) for name in names[start : start + _ASKED_COUNT]}
             asked = [name for name, run in runs.items() if run not in self._existing]
@@ -107,9 +109,11 @@ class Watcher:
 
     def _start_runs(self, names: Sequence[str], files: Mapping[str, Sighting]) -> int:
         """Start runs for as many of these files as the limit allows. Returns the number of the others."""
-        watch = self._record.run
-        record, runs = self._mesh.perform([LoadRun(watch), ListRuns(is_open=True, workflow=self._record.workflow)])
-        if not isinstance(record, RunRecord) or record.state is not State.COMPLETED or not isinstance(runs, tuple):
+        watch = self._entry.id
+        loaded, runs = self._mesh.perform(
+            [catalog.load(watch), ListRuns(is_open=True, workflow=self._entry.value.workflow)]
+        )
+        if not any(each.is_active for each in SCHEDULES.read(loaded)) or not isinstance(runs, tuple):
             return 0
         own = [run for run in runs if run.scheduled_by == watch]
         limit = self._limit([run.run for run in own])
@@ -141,7 +145,7 @@ class Watcher:
 
     def _create_run(self, run: RunId, row: Mapping[str, str], note: PutBlob) -> None:
         now = time.time()
-        record = replace(run_record(self._record, run, now), arguments={**self._record.arguments, **row})
+        record = replace(run_record(self._entry, run, now), arguments={**self._entry.value.arguments, **row})
         document: dict[str, object] = {"meta": meta_of(record), "data": {**self._data, **row}}
         for request in (CreateRun(record, self._blobs, document), note):
             if isinstance(answer := self._mesh.perform([request])[0], Refused):
@@ -156,4 +160,4 @@ class Watcher:
             print(problem, flush=True)
         if status != last or not 0 <= now - last.at < REPORT_S:
             self._status = replace(status, at=now)
-            self._mesh.perform([PutBlob(self._record.run, STATUS, wire.encode(self._status))])
+            self._mesh.perform([PutBlob(self._entry.id, STATUS, wire.encode(self._status))])

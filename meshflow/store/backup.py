@@ -19,7 +19,7 @@ from typing import BinaryIO
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import KEYSPACE
 from meshflow.protocol import wire
-from meshflow.protocol.pools import pool_text, pools_in
+from meshflow.protocol.catalog import POOLS
 from meshflow.protocol.requests import Append, CreateRun, RegisterNode
 from meshflow.protocol.structs import replace
 from meshflow.store.export import Item, is_workflow_run
@@ -80,10 +80,10 @@ def without_members(items: Iterable[Item], known: Container[str]) -> Iterator[It
                 pass  # It names the host that has founded the keyspace, whose vote every later keeper would need.
             case RegisterNode(node=node):
                 yield from () if node in known else [replace(item, address="")]  # Logs need its name.
-            case CreateRun(record=record) if pools := pools_in(record):
-                pool = pools[0][1]
+            case CreateRun(record=record) if pools := POOLS.read(record):
+                pool = pools[0].value
                 pool = replace(pool, prefix=f"{pool.name}-{secrets.token_hex(3)}-", jobs=(), failures=(), problem="")
-                yield replace(item, record=replace(record, reason=pool_text(pool)))
+                yield replace(item, record=replace(record, **POOLS.fields_of(pool)))
             case _:
                 yield item
 

@@ -11,8 +11,9 @@ import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 
 from meshflow.errors import StoreRefusal
-from meshflow.ids import FLOWS, SCHEDULES, RunId, workflow_of
+from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
+from meshflow.protocol.catalog import FLOWS, SCHEDULES, Entry, FlowVersion
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import (
     Answer,
@@ -70,7 +71,7 @@ def digest(items: Iterable[Item]) -> int:
     return sum(int.from_bytes(hashlib.sha256(wire.encode(each, is_sound=True)).digest()) for each in items)
 
 
-def import_items(store: Store, items: Iterable[Item], registered: Sequence[RunRecord] = ()) -> Imported:
+def import_items(store: Store, items: Iterable[Item], registered: Sequence[Entry[FlowVersion]] = ()) -> Imported:
     """Add what the store lacks. A run that it has only gets missing blobs, because such runs hold the cache and the
     code of all others. `registered` are the versions of workflows among the items. If the store has other code under
     one of their numbers, no version of this name is added, because an old one could pass for the newest.
@@ -82,8 +83,8 @@ def import_items(store: Store, items: Iterable[Item], registered: Sequence[RunRe
     while isinstance(swept := _answers(store, [Sweep()])[0], Swept) and not swept.is_done:
         pass  # A sweep would remove the first parts of a run that comes back.
     present = _contents(store)
-    rivals = {each.name for each in registered if present.get(each.run) not in (None, _content(each))}
-    left_out, imported = {each.run for each in registered if each.name in rivals}, Imported(left_out=(*sorted(rivals),))
+    rivals = {each.name for each in registered if present.get(each.id) not in (None, each.value.content)}
+    left_out, imported = {each.id for each in registered if each.name in rivals}, Imported(left_out=(*sorted(rivals),))
     for batch in _batches(each for each in items if _owner(each) not in left_out):
         blobs = [each for each in batch if isinstance(each, PutBlob)]
         found = _answers(store, [CopyBlob(each.run, each.run, each.key) for each in blobs])
@@ -92,7 +93,7 @@ def import_items(store: Store, items: Iterable[Item], registered: Sequence[RunRe
             is_present = _owner(each) in present
             imported.present_count += is_present and is_workflow_run(each)
             imported.added_count += not is_present and is_workflow_run(each)
-            imported.schedule_count += not is_present and _has_parent(each, SCHEDULES)
+            imported.schedule_count += not is_present and _has_parent(each, SCHEDULES.parent)
             if not is_present and not isinstance(each, PutBlob):
                 requests.append(each)
         _perform(store, requests)
@@ -102,11 +103,7 @@ def import_items(store: Store, items: Iterable[Item], registered: Sequence[RunRe
 def _contents(store: Store) -> dict[RunId, object]:
     (records,) = _answers(store, [ListRuns()])
     assert isinstance(records, tuple), records
-    return {record.run: _content(record) for record in records}
-
-
-def _content(record: RunRecord) -> object:
-    return record.arguments.get("content") if record.parent == FLOWS else None
+    return dict.fromkeys(each.run for each in records) | {each.id: each.value.content for each in FLOWS.read(records)}
 
 
 def _has_parent(item: Item, parent: RunId) -> bool:

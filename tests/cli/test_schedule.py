@@ -7,16 +7,16 @@ import pytest
 
 from meshflow.client.schedules import local_timezone
 from meshflow.core.upkeep.schedules import run_for
-from meshflow.ids import SCHEDULES
+from meshflow.protocol.catalog import SCHEDULES
 from meshflow.protocol.records import Missed, RunRecord, State
-from meshflow.protocol.requests import CreateScheduled, GetBlob, GetField, ListRuns
+from meshflow.protocol.requests import CreateScheduled, GetBlob, GetField
 from tests.cli.conftest import Run, document
 from tests.client.fake_mesh import FakeMesh
 
 
 def kept(mesh: FakeMesh) -> list[RunRecord]:
     """The records of all schedules."""
-    (found,) = mesh.store.perform([ListRuns(parent=SCHEDULES)])
+    (found,) = mesh.store.perform([SCHEDULES.all()])
     assert isinstance(found, tuple)
     return list(found)
 

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import pytest
 
 from meshflow.core.upkeep.cleaner import NAMED_S, ORPHAN_S, PAGE, Cleaner, Rule
-from meshflow.core.upkeep.schedules import as_schedule
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.catalog import as_schedule
 from meshflow.protocol.records import RunRecord, Schedule, State
 from meshflow.protocol.requests import (
     Answer,

@@ -3,17 +3,10 @@
 import random
 
 from meshflow.core.upkeep.cleaner import Cleaner
-from meshflow.core.upkeep.result_generations import (
-    GENERATIONS,
-    PERIOD_S,
-    generation,
-    is_generation,
-    lookup_requests,
-    outdated,
-    save_requests,
-)
+from meshflow.core.upkeep.result_generations import PERIOD_S, generation, lookup_requests, outdated, save_requests
 from meshflow.ids import new_run_id
-from meshflow.protocol.requests import CreateRun, ListRuns, Request
+from meshflow.protocol.catalog import GENERATIONS
+from meshflow.protocol.requests import CreateRun, Request
 from meshflow.store.memory import MemoryStore
 
 NOW = 100 * PERIOD_S
@@ -48,7 +41,7 @@ def test_cleanup_removes_expired_cache_generations() -> None:
     for number in range(4):
         kept(store, f"k{number}", NOW + number * PERIOD_S)
     cleaning = clean(store, NOW + 3 * PERIOD_S)
-    (left,) = store.perform([ListRuns(parent=GENERATIONS)])
+    (left,) = store.perform([GENERATIONS.all()])
     assert isinstance(left, tuple)
     assert sorted(record.run for record in left) == [generation(NOW + number * PERIOD_S) for number in (2, 3)]
     assert (cleaning.run_count, cleaning.row_count, cleaning.size_bytes) == (0, 2, 8)
@@ -65,16 +58,13 @@ def test_clearing_cache_removes_all_generations() -> None:
 
 
 def test_run_id_is_never_mistaken_for_generation() -> None:
-    assert is_generation(generation(NOW))
-    rng = random.Random(1)
-    assert len(generation(NOW)) == len(GENERATIONS) == len(new_run_id(rng)) == 24
-    assert not any(is_generation(new_run_id(rng)) for _ in range(100))
-    assert is_generation(generation(-5.0))
-    assert outdated([None, "x"], NOW, is_all=True) == []
+    assert len(generation(NOW)) == len(GENERATIONS.parent) == len(new_run_id(random.Random(1))) == 24
+    assert generation(-5.0) > GENERATIONS.parent
+    assert outdated((None, "x"), NOW, is_all=True) == []
 
 
 def test_caching_a_result_creates_its_generation_first() -> None:
     first: Request = save_requests("k", b"", NOW)[0]
     assert isinstance(first, CreateRun)
     assert first.record.state.is_final
-    assert first.record.parent == GENERATIONS
+    assert first.record.parent == GENERATIONS.parent

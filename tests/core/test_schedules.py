@@ -6,10 +6,11 @@ from dataclasses import replace
 import pytest
 
 from meshflow.core.dispatch.placement import ranked
-from meshflow.core.upkeep.schedules import Schedules, as_schedule, run_for
+from meshflow.core.upkeep.schedules import Schedules, run_for
 from meshflow.errors import UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
+from meshflow.protocol.catalog import as_schedule
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen

@@ -3,11 +3,11 @@
 import pytest
 
 from meshflow.core.upkeep.cleaner import PAGE, Cleaner
-from meshflow.core.upkeep.code import DIGESTS, FILES, SNAPSHOTS, UNUSED_S, mark_used, save_requests
-from meshflow.core.upkeep.schedules import as_schedule
+from meshflow.core.upkeep.code import DIGESTS, FILES, UNUSED_S, save_requests
 from meshflow.ids import RunId
+from meshflow.protocol.catalog import SNAPSHOTS, as_schedule, mark_used
 from meshflow.protocol.records import RunRecord, Schedule, State
-from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns
+from meshflow.protocol.requests import CreateRun, GetBlob
 from meshflow.store.memory import MemoryStore
 
 NOW = 1_000_000.0
@@ -20,7 +20,7 @@ def left(store: MemoryStore, at: float = NOW) -> list[str]:
     while requests := cleaning.requests():
         cleaning.answered(store.perform(requests))
     assert cleaning.run_count == 0
-    (found,) = store.perform([ListRuns(parent=SNAPSHOTS)])
+    (found,) = store.perform([SNAPSHOTS.all()])
     assert isinstance(found, tuple)
     return sorted(record.run for record in found)
 

@@ -1,13 +1,13 @@
 """When a file is complete, and which node looks for it."""
 
 from meshflow.core.upkeep.watches import Arrivals, Sighting, Version, reason_of, watcher_of
-from meshflow.protocol.records import FolderWatch, Schedule, State, WatchStatus
+from meshflow.protocol.catalog import SCHEDULES, as_schedule
+from meshflow.protocol.records import FolderWatch, Schedule, WatchStatus
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, member, workflow_record
 
-WATCH = workflow_record(
-    state=State.COMPLETED, schedule=Schedule("", "UTC", (), watch=FolderWatch("/raw", "$n.h5", "", 5.0, 20, "lab"))
-)
+FOLDER = FolderWatch("/raw", "$n.h5", "", 5.0, 20, "lab")
+[WATCH] = SCHEDULES.read(as_schedule(workflow_record(), Schedule("", "UTC", (), watch=FOLDER)))
 
 
 def seen(size, at=0, is_marked=False):
@@ -47,7 +47,7 @@ def test_watcher_is_on_the_host_of_the_watch_if_a_node_there_can_do_it():
     assert watcher_of(WATCH, [bob, ann]) == ANN
     assert watcher_of(WATCH, [*unable, bob]) == BOB
     assert watcher_of(WATCH, unable) is None
-    assert watcher_of(replace(WATCH, state=State.STOPPED), [ann]) is None
+    assert watcher_of(WATCH._replace(is_active=False), [ann]) is None
 
 
 def test_watch_without_a_recent_report_is_not_shown_as_watching():

@@ -13,8 +13,8 @@ from meshflow.core.upkeep.cleaner import ORPHAN_S, Rule
 from meshflow.errors import UsageError
 from meshflow.flows import ResultRef, load_result, remove_results, save_result, saved_results
 from meshflow.flows.result_removal import remove_result_records
-from meshflow.flows.saved_result import CONTENTS
 from meshflow.ids import RunId
+from meshflow.protocol.catalog import CONTENTS
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
 from meshflow.session.runs.gc import clean
 from meshflow.views.references import NotFound
@@ -163,6 +163,6 @@ def test_leftovers_of_interrupted_removal_are_eventually_collected(mesh: FakeMes
 
 
 def contents(mesh: FakeMesh) -> tuple[object, ...]:
-    [found] = mesh.store.perform([ListRuns(parent=CONTENTS)])
+    [found] = mesh.store.perform([CONTENTS.all()])
     assert isinstance(found, tuple)
     return found

@@ -1,6 +1,7 @@
 """The contract, part five: results that are kept beyond their run are blobs of what no list of runs shows."""
 
-from meshflow.core.upkeep.result_generations import GENERATIONS, PERIOD_S, generation, lookup_requests, save_requests
+from meshflow.core.upkeep.result_generations import PERIOD_S, generation, lookup_requests, save_requests
+from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, RemoveOrphans, RemoveRun
 from meshflow.store.base import Store
@@ -25,7 +26,7 @@ class CacheContract(ContractPart):
     def test_generations_are_listed_by_their_parent_only(self, store: Store) -> None:
         store.perform(save_requests("a", b"1", NOW))
         assert store.perform([ListRuns(workflows_only=True), ListRuns(is_open=True)]) == [(), ()]
-        found = ask(store, ListRuns(parent=GENERATIONS))
+        found = ask(store, GENERATIONS.all())
         assert isinstance(found, tuple)
         assert [each.run for each in found if isinstance(each, RunRecord)] == [generation(NOW)]
 

@@ -1,7 +1,7 @@
 """The contract, part six: the runs of a schedule, one for each time."""
 
-from meshflow.core.upkeep.schedules import as_schedule
-from meshflow.ids import SCHEDULES, RunId
+from meshflow.ids import RunId
+from meshflow.protocol.catalog import SCHEDULES, as_schedule
 from meshflow.protocol.records import Missed, Schedule, State
 from meshflow.protocol.requests import CreateScheduled, ListRuns, LoadRun, RemoveRun, UpdateRun
 from meshflow.store.base import Store
@@ -28,7 +28,7 @@ class ScheduleContract(ContractPart):
     def test_schedule_round_trips_and_is_not_listed_as_open_or_workflow_run(self, store: Store) -> None:
         add_schedule(store)
         assert load(store).schedule == DAILY
-        assert ask(store, ListRuns(parent=SCHEDULES)) == (load(store),)
+        assert ask(store, SCHEDULES.all()) == (load(store),)
         assert ask(store, ListRuns(is_open=True)) == ()
         assert ask(store, ListRuns(workflows_only=True)) == ()
 

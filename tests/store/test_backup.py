@@ -13,10 +13,11 @@ import pytest
 from meshflow.client.store_admin import StoreAdmin
 from meshflow.config.config import Config
 from meshflow.errors import StoreRefusal, StoreUnavailable
-from meshflow.ids import FLOWS, KEYSPACE, RunId
+from meshflow.ids import KEYSPACE, RunId
 from meshflow.machines.pools import put_pool, read_pools
+from meshflow.protocol.catalog import FLOWS, FlowVersion
 from meshflow.protocol.pools import JobTemplate, Pace, Pool, PoolJob
-from meshflow.protocol.records import Batch, Claimed, RunEnded, RunRecord, State, Stop
+from meshflow.protocol.records import Batch, Claimed, RunEnded, State, Stop
 from meshflow.protocol.requests import (
     Append,
     AskStop,
@@ -224,12 +225,12 @@ def test_a_pipe_is_not_called_damaged(backup):
 
 def test_a_restored_workflow_never_passes_for_a_later_version_of_another_one(store):
     def version(name, number, content):
-        return RunRecord(RunId(f"{name * 23}{number}"), name, name, "", FLOWS, arguments={"content": content})
+        return FLOWS.put(RunId(f"{name * 23}{number}"), name, FlowVersion(number, content, "3.11", False), 0.0).record
 
     store.perform([CreateRun(each, {}) for each in (version("a", 1, "new"), version("b", 1, "same"))])
     old = [version("a", 1, "old"), version("a", 2, "older"), version("b", 1, "same"), version("b", 2, "later")]
-    assert import_items(store, creations(old), old).left_out == ("a",)
-    found = ask(store, ListRuns(parent=FLOWS))
+    assert import_items(store, creations(old), FLOWS.read(tuple(old))).left_out == ("a",)
+    found = ask(store, FLOWS.all())
     assert sorted(each.arguments["content"] for each in found) == ["later", "new", "same"]
 
 

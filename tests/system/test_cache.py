@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from meshflow import AsyncClient, Executor, task, workflow
-from meshflow.core.upkeep.result_generations import GENERATIONS
+from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import ListRuns
 from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, events, finish, printed, words
 
@@ -234,7 +233,7 @@ def test_cache_is_hidden_from_status_and_cleared_by_gc(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
     path = str(mesh.write("survey.py", FLOW.replace("OFFSET", "7")))
     submit(mesh, path)
-    generations = mesh.client().ask(ListRuns(parent=GENERATIONS))
+    generations = mesh.client().ask(GENERATIONS.all())
     assert isinstance(generations, tuple)
     assert len(generations) == 1
     assert "cac4e" not in mesh.cli("status").stdout

@@ -126,14 +126,12 @@ def _remove_results(flow: str | None, older_than: float | None, keep: int | None
         removed = remove_result_records(perform, flow, saved_before, keep, now, is_dry=is_dry)
         cleaning = clean(perform, [], now, lambda _: None, is_dry=is_dry)
     if output == "json":
-        items = [
-            document("saved_result", each.run, flow=each.name, saved_at=instant(each.ended_at)) for each in removed
-        ]
+        items = [document("saved_result", each.id, flow=each.name, saved_at=instant(each.used_at)) for each in removed]
         print_json(listing("saved_results", items, is_dry_run=is_dry, size_bytes=cleaning.size_bytes))
         return
     if is_dry:
         for each in removed:
-            echo(f"{each.run}  {each.name}")
+            echo(f"{each.id}  {each.name}")
     text = f"{len(removed)} saved result{'' if len(removed) == 1 else 's'}"
     if is_dry:
         hint(f"would remove {text}")

@@ -12,8 +12,10 @@ Invariants:
 from collections.abc import Sequence
 
 from meshflow.core.upkeep.code import UnusedCode
-from meshflow.core.upkeep.result_generations import GENERATIONS, outdated
+from meshflow.core.upkeep.result_generations import outdated
 from meshflow.ids import RunId
+from meshflow.protocol import catalog
+from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, RemoveNodes, RemoveOrphans, RemoveRun, Request, Sweep, Swept
 from meshflow.protocol.structs import Struct
@@ -82,10 +84,10 @@ class Cleaner:
             match request:
                 case RemoveRun():
                     self.run_count += answer is True and self._code is None
-                case ListRuns(parent=parent) if parent == GENERATIONS:
-                    self._next = self._after_runs(answer if isinstance(answer, tuple) else ())
+                case ListRuns() if request == GENERATIONS.all():
+                    self._next = self._after_runs(answer)
                 case ListRuns() if self._code is not None:
-                    self._next = self._code.answered(answer if isinstance(answer, tuple) else ())
+                    self._next = self._code.answered(answer)
                     if self._code.is_done:
                         self._next = (*self._next, *self._orphans(""))
                 case ListRuns():
@@ -107,16 +109,16 @@ class Cleaner:
     def _first_page(self) -> tuple[Request, ...]:
         """The first page of the next rule; after the last rule, the steps that follow the runs."""
         if not self._rules:
-            return () if self._is_dry else (ListRuns(parent=GENERATIONS),)
+            return () if self._is_dry else (GENERATIONS.all(),)
         self._seen = {}
         rule = self._rules[0]
         # No run ended before it was created. The newer ones only matter if they must be counted.
         return (self._list(rule.ended_before if rule.keep is None else None),)
 
-    def _after_runs(self, generations: Sequence[object]) -> tuple[Request, ...]:
+    def _after_runs(self, generations: object) -> tuple[Request, ...]:
         gone = outdated(generations, self._wall_at, is_all=self._clears_cache)
         self._code = UnusedCode(self._wall_at)
-        return (*map(RemoveRun, gone), RemoveNodes(self._wall_at - NAMED_S), *self._code.requests())
+        return (*map(catalog.remove, gone), RemoveNodes(self._wall_at - NAMED_S), *self._code.requests())
 
     def _list(self, before: float | None) -> ListRuns:
         workflow = self._rules[0].workflow

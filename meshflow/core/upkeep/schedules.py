@@ -1,9 +1,7 @@
 """Regular runs: which node starts them, when, and what happens for missed times.
 
-A schedule is stored like an ended run, so no node manages it, with all data that its runs need. Each run gets a copy of
-these. Its first task makes the dags anew (`client/load_task.py`), so no node needs the code. Its parent is `SCHEDULES`.
-Its state is COMPLETED while it is active, and STOPPED while it is paused. `epoch` in its record is the second up to
-which all times are done, and `ended_at` is the time of its last run.
+A schedule is an entry of `protocol/catalog.py`, with all data that its runs need. Each run gets a copy of these. Its
+first task makes the dags anew (`client/load_task.py`), so no node needs the code.
 
 Every node checks all schedules regularly, and at the next time that it knows of. Rendezvous hashing selects the node
 that starts the run. If it has not done so shortly afterwards, the others do.
@@ -24,14 +22,15 @@ from typing import Protocol
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.run.provenance import instant
 from meshflow.errors import MeshflowError
-from meshflow.ids import POOLS, SCHEDULES, NodeId, RunId
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
+from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, run_record
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.records import Missed, RunRecord, Schedule, State
-from meshflow.protocol.requests import CopyBlob, CopyDocument, CreateScheduled, ListRuns, LoadRun, SetFields
+from meshflow.protocol.records import Missed, RunRecord, Schedule
+from meshflow.protocol.requests import CopyBlob, CopyDocument, CreateScheduled, LoadRun, SetFields
 from meshflow.protocol.structs import replace
 
 _SCAN_S = 5.0
@@ -67,35 +66,9 @@ def run_for(schedule: RunId, at: int) -> RunId:
     return RunId(hashlib.blake2b(f"{schedule}/{at}".encode(), digest_size=12).hexdigest())
 
 
-def last_run(record: RunRecord) -> RunId:
+def last_run(entry: Entry[Recurring]) -> RunId:
     """The id of the last run of a schedule. This run does not exist if there was none yet, or if it was removed."""
-    assert record.ended_at is not None, record
-    return run_for(record.run, int(record.ended_at))
-
-
-def as_schedule(record: RunRecord, schedule: Schedule) -> RunRecord:
-    """The record of a schedule that starts runs like the one in this record. Its times begin after `created_at`."""
-    made_at = record.created_at
-    return replace(
-        record, parent=SCHEDULES, state=State.COMPLETED, epoch=int(made_at), ended_at=made_at, schedule=schedule
-    )
-
-
-def run_record(schedule: RunRecord, run: RunId, wall_at: float) -> RunRecord:
-    """The record of a run that a schedule starts."""
-    return RunRecord(
-        run=run,
-        name=schedule.name,
-        workflow=schedule.workflow,
-        queue=schedule.queue,
-        created_at=wall_at,
-        arguments=schedule.arguments,
-        scheduled_by=schedule.run,
-        has_parts=schedule.has_parts,
-        snapshot=schedule.snapshot,
-        source=schedule.source,
-        keep_going=schedule.keep_going,
-    )
+    return run_for(entry.id, int(entry.used_at))
 
 
 def meta_of(record: RunRecord) -> dict[str, object]:
@@ -103,10 +76,9 @@ def meta_of(record: RunRecord) -> dict[str, object]:
     return {"name": record.name, "queue": record.queue, "start_time": instant(record.created_at)}
 
 
-def definition_keys(record: RunRecord) -> list[str]:
+def definition_keys(entry: Entry[Recurring]) -> list[str]:
     """The keys of the blobs that each run of a schedule gets from it."""
-    assert record.schedule is not None, record
-    return ["workflow", *(f"dag/{name}" for name in record.schedule.dags)]
+    return ["workflow", *(f"dag/{name}" for name in entry.value.schedule.dags)]
 
 
 class Schedules:
@@ -121,7 +93,7 @@ class Schedules:
         """The members that create runs."""
         self._next: dict[RunId, tuple[int, float]] = {}
         """For each schedule, the time up to which it was processed, and its next time."""
-        self._waiting: dict[RunId, RunRecord] = {}
+        self._waiting: dict[RunId, Entry[Recurring]] = {}
         """The schedules whose last run may still be running."""
         self._unreadable: dict[RunId, None] = {}
 
@@ -131,7 +103,7 @@ class Schedules:
             return []
         self._due_at = math.inf  # until the answer has come
         self._candidates = [member.id for member in alive if member.may_own]
-        scan = ListRuns(parent=SCHEDULES), ListRuns(parent=POOLS)  # The shell uses the second answer.
+        scan = SCHEDULES.all(), POOLS.all()  # The shell uses the second answer.
         return [self._asks.ask(ScheduleScan(), *scan)] if me.may_own else []
 
     def deadline(self) -> float:
@@ -150,85 +122,80 @@ class Schedules:
             case ScheduleScan():
                 return self._listed(answers[0], now, wall_at)
             case OverlapCheck(schedule=schedule):
-                record, last = self._waiting.pop(schedule), answers[0]
+                entry, last = self._waiting.pop(schedule), answers[0]
                 is_running = isinstance(last, RunRecord) and not last.state.is_final
-                return [] if is_running else self._create_run(record, wall_at)
+                return [] if is_running else self._create_run(entry, wall_at)
             case ScheduledCreation(run=run):
                 self._due_at = now  # for the next time, which may have come too
                 return [Send(self._me, RunOpen(run))] if answers[-1] is True else []
 
-    def _listed(self, records: object, now: float, wall_at: float) -> list[Effect]:
+    def _listed(self, answer: object, now: float, wall_at: float) -> list[Effect]:
         self._due_at = now + _SCAN_S
         effects: list[Effect] = []
         known, self._next = self._next, {}
-        for record in records if isinstance(records, tuple) else ():
-            if not isinstance(record, RunRecord) or record.schedule is None or record.state is not State.COMPLETED:
-                continue
-            if record.schedule.watch is not None:
+        for entry in SCHEDULES.read(answer):
+            if not entry.is_active or entry.value.schedule.watch is not None:
                 continue
             try:
-                next_at = self._next_time(record, record.schedule, known.get(record.run), wall_at)
-                fallback_s = 0.0 if owner_of(record.run, self._candidates) == self._me else _FALLBACK_S
+                next_at = self._next_time(entry, known.get(entry.id), wall_at)
+                fallback_s = 0.0 if owner_of(entry.id, self._candidates) == self._me else _FALLBACK_S
                 if next_at + fallback_s > wall_at:
                     self._due_at = min(self._due_at, now + next_at + fallback_s - wall_at)
                 else:
-                    effects += self._consider(record, record.schedule, wall_at)
+                    effects += self._consider(entry, wall_at)
             except MeshflowError as problem:
-                effects += self._report_problem(record, problem)
+                effects += self._report_problem(entry, problem)
         return effects
 
-    def _report_problem(self, record: RunRecord, problem: MeshflowError) -> list[Effect]:
-        if record.run in self._unreadable:
+    def _report_problem(self, entry: Entry[Recurring], problem: MeshflowError) -> list[Effect]:
+        if entry.id in self._unreadable:
             return []
-        self._unreadable[record.run] = None
-        return [Emit(StoreProblem(f"schedule {record.run} of {record.name!r} makes no runs: {problem}"))]
+        self._unreadable[entry.id] = None
+        return [Emit(StoreProblem(f"schedule {entry.id} of {entry.name!r} makes no runs: {problem}"))]
 
-    def _next_time(
-        self, record: RunRecord, schedule: Schedule, known: tuple[int, float] | None, wall_at: float
-    ) -> float:
+    def _next_time(self, entry: Entry[Recurring], known: tuple[int, float] | None, wall_at: float) -> float:
         """The first time that was not processed. It is only calculated again when it has changed."""
         assert self._calendar is not None
-        since = _since(record, schedule, wall_at)
-        if known is None or known[0] != record.epoch or known[1] <= since:
-            known = record.epoch, self._calendar.next_time(schedule, since)
-        self._next[record.run] = known
+        since = _since(entry, wall_at)
+        if known is None or known[0] != entry.epoch or known[1] <= since:
+            known = entry.epoch, self._calendar.next_time(entry.value.schedule, since)
+        self._next[entry.id] = known
         return known[1]
 
-    def _consider(self, record: RunRecord, schedule: Schedule, wall_at: float) -> list[Effect]:
+    def _consider(self, entry: Entry[Recurring], wall_at: float) -> list[Effect]:
         """Process a schedule whose next time has come."""
-        if schedule.overlaps:
-            return self._create_run(record, wall_at)
-        if record.run in self._waiting:
+        if entry.value.schedule.overlaps:
+            return self._create_run(entry, wall_at)
+        if entry.id in self._waiting:
             return []
-        self._waiting[record.run] = record
-        return [self._asks.ask(OverlapCheck(record.run), LoadRun(last_run(record)))]
+        self._waiting[entry.id] = entry
+        return [self._asks.ask(OverlapCheck(entry.id), LoadRun(last_run(entry)))]
 
-    def _create_run(self, record: RunRecord, wall_at: float) -> list[Effect]:
+    def _create_run(self, entry: Entry[Recurring], wall_at: float) -> list[Effect]:
         """Create the run for the last time that has come. If each time needs a run, create the run for the first
         one."""
-        schedule = record.schedule
-        assert schedule is not None, record
+        schedule = entry.value.schedule
         assert self._calendar is not None
         count = _MAX_MISSED if schedule.missed is Missed.ALL else 1
-        times = self._calendar.last_times(schedule, _since(record, schedule, wall_at), int(wall_at), count)
+        times = self._calendar.last_times(schedule, _since(entry, wall_at), int(wall_at), count)
         if not times:
             return []
-        run = run_for(record.run, times[0])
-        purpose = ScheduledCreation(record.run, run)
+        run = run_for(entry.id, times[0])
+        purpose = ScheduledCreation(entry.id, run)
         if self._asks.is_pending(purpose):
             return []
-        created = replace(run_record(record, run, wall_at), start_at=float(times[0]))
+        created = replace(run_record(entry, run, wall_at), start_at=float(times[0]))
         return [
             self._asks.ask(
                 purpose,
-                *(CopyBlob(run, record.run, key) for key in definition_keys(record)),
-                CopyDocument(run, record.run),
+                *(CopyBlob(run, entry.id, key) for key in definition_keys(entry)),
+                CopyDocument(run, entry.id),
                 SetFields(run, "meta", meta_of(created)),
-                CreateScheduled(created, record.run, times[0]),
+                CreateScheduled(created, entry.id, times[0]),
             )
         ]
 
 
-def _since(record: RunRecord, schedule: Schedule, wall_at: float) -> int:
+def _since(entry: Entry[Recurring], wall_at: float) -> int:
     """The time up to which a schedule needs no more runs."""
-    return max(record.epoch, int(wall_at) - _LATE_S) if schedule.missed is Missed.SKIP else record.epoch
+    return max(entry.epoch, int(wall_at) - _LATE_S) if entry.value.schedule.missed is Missed.SKIP else entry.epoch

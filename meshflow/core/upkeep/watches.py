@@ -19,8 +19,9 @@ from typing import NamedTuple, Self
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.reasons import Reason
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.member import Member
-from meshflow.protocol.records import FolderWatch, RunRecord, State, WatchStatus
+from meshflow.protocol.records import WatchStatus
 
 EXISTING = "watch/existing"
 """The key of the blob with the run ids, as lines, of the files that were there before the watch and get no run."""
@@ -88,19 +89,15 @@ def done_key(run: RunId) -> str:
     return f"watch/done/{run}"
 
 
-def watch_of(record: RunRecord) -> FolderWatch | None:
-    """The folder that this record watches; None: it is another schedule, or a run."""
-    return None if record.schedule is None else record.schedule.watch
-
-
-def watcher_of(record: RunRecord, alive: Sequence[Member]) -> NodeId | None:
+def watcher_of(entry: Entry[Recurring], alive: Sequence[Member]) -> NodeId | None:
     """The node that looks for the files of a watch: one that serves its queue, if possible on the host where it was
     added. None: there is no such node, or this is no active watch."""
-    if (watch := watch_of(record)) is None or record.state is not State.COMPLETED:
+    watch = entry.value.schedule.watch
+    if watch is None or not entry.is_active:
         return None
-    able = [each for each in alive if record.queue in each.queues and each.may_own]
+    able = [each for each in alive if entry.value.queue in each.queues and each.may_own]
     near = [each for each in able if each.host == watch.host]
-    return owner_of(record.run, [each.id for each in near or able]) if able else None
+    return owner_of(entry.id, [each.id for each in near or able]) if able else None
 
 
 class Arrivals:
@@ -146,17 +143,17 @@ class Arrivals:
         return [name for _, name in sorted(found)]
 
 
-def reason_of(record: RunRecord, status: WatchStatus | None, now: float) -> Reason:
+def reason_of(entry: Entry[Recurring], status: WatchStatus | None, now: float) -> Reason:
     """What a watch is doing, or why it starts no run. `status` is the last report of its watcher."""
-    watch = watch_of(record)
-    assert watch is not None, record
-    subject = f"watch of {record.name!r}"
-    if record.state is State.STOPPED:
-        return Reason("paused_run", subject, "is paused", fix=f"meshflow schedule resume {record.run}")
-    since = record.created_at if status is None else status.at
+    watch = entry.value.schedule.watch
+    assert watch is not None, entry
+    subject = f"watch of {entry.name!r}"
+    if not entry.is_active:
+        return Reason("paused_run", subject, "is paused", fix=f"meshflow schedule resume {entry.id}")
+    since = entry.created_at if status is None else status.at
     if now - since > 3 * REPORT_S:
-        text = f"waits: no node looks at {watch.folder}; none serves the queue {record.queue!r}, or the disk hangs"
-        return Reason("no_node_for_queue", subject, text, since, fix=f"meshflow node --queues {record.queue}")
+        text = f"waits: no node looks at {watch.folder}; none serves the queue {entry.value.queue!r}, or the disk hangs"
+        return Reason("no_node_for_queue", subject, text, since, fix=f"meshflow node --queues {entry.value.queue}")
     if status is None:
         return Reason("starting", subject, "is about to be taken by a node", since)
     if status.problem:

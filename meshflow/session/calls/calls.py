@@ -27,9 +27,9 @@ from weakref import WeakSet
 
 from meshflow.config.durations import Duration
 from meshflow.core.caller.call_batches import Call, Function, Repeats
-from meshflow.core.upkeep.code import mark_used, save_requests
+from meshflow.core.upkeep.code import save_requests
 from meshflow.errors import UsageError
-from meshflow.ids import NO_NODE, NodeId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
 from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.workflow_function import WorkflowFunction
@@ -48,6 +48,7 @@ from meshflow.passwords import hide_passwords
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import ArgumentProxy
+from meshflow.protocol.catalog import mark_used
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
@@ -294,7 +295,7 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
     def store(snapshot: Snapshot) -> None:
         mesh, now = connect(), time.time()
         try:
-            if mesh.perform([mark_used(snapshot.name, now)]) != [True]:
+            if mesh.perform([mark_used(RunId(snapshot.name), now)]) != [True]:
                 for request in save_requests(snapshot.name, *snapshot.pack(), now):
                     mesh.perform([request])
         finally:

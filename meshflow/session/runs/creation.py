@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from meshflow.core.run.provenance import instant
-from meshflow.core.upkeep.code import UNUSED_S, mark_used, save_requests
+from meshflow.core.upkeep.code import UNUSED_S, save_requests
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
 from meshflow.packing.submission import Submission
 from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
+from meshflow.protocol.catalog import mark_used
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
@@ -120,7 +121,7 @@ def save_snapshot(client: "Session", snapshot: Snapshot) -> None:
     now, noted_at = time.time(), _noted_at.setdefault(client, {})
     if now - noted_at.get(snapshot.name, 0.0) < UNUSED_S / 2:
         return
-    if not client.ask(mark_used(snapshot.name, now)):
+    if not client.ask(mark_used(RunId(snapshot.name), now)):
         for request in save_requests(snapshot.name, *snapshot.pack(), now):
             if isinstance(answer := client.ask(request), Refused):
                 raise UsageError(f"the code of this program cannot be stored: {answer.reason}")

@@ -11,14 +11,13 @@ from collections.abc import Iterable, Sequence
 from itertools import combinations
 
 from meshflow.errors import UsageError
-from meshflow.ids import POOLS
 from meshflow.packing.bundles import bound_to_folder
 from meshflow.packing.submission import Submission
+from meshflow.protocol.catalog import POOLS, pools_in
 from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
-from meshflow.protocol.pools import Pool, own_queue, pools_in
+from meshflow.protocol.pools import Pool, own_queue
 from meshflow.protocol.profile import profile_of
-from meshflow.protocol.requests import ListRuns
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.sources.profiling import digest
@@ -117,7 +116,7 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
         refuse_older_nodes(mesh, "--here and --pool")
     if not placement.pool and sum(len(each.pools) for each in members) < 2:
         return
-    pools = {pool.name: pool for _, pool in pools_in(mesh.perform([ListRuns(parent=POOLS)])[0]) if not pool.is_closed}
+    pools = {each.name: each.value for each in pools_in(mesh.perform([POOLS.all()])[0]) if not each.value.is_closed}
     queues = _queues(submission.dags.values()) | ({*submission.part_queues} - {"workflow", "dag"})
     if placement.pool:
         _check_pool(placement.pool, pools, queues)

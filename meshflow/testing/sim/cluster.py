@@ -18,10 +18,11 @@ from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.retry.retry import Retry
-from meshflow.core.upkeep.schedules import Calendar, as_schedule
+from meshflow.core.upkeep.schedules import Calendar
 from meshflow.core.worker.bookings import Capacity
 from meshflow.ids import NodeId, RunId, new_node_id, new_run_id
 from meshflow.protocol import wire
+from meshflow.protocol.catalog import as_schedule
 from meshflow.protocol.client_messages import NodeStatus, StoreAsk
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.member import Member
