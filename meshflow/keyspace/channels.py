@@ -30,27 +30,20 @@ class Channels:
         self.on_listening: Callable[[bytes], None] | None = None
         """This function is called with each channel and pattern to which a client newly subscribes."""
 
-    def publish(self, channel: bytes, message: bytes) -> int:
+    def publish(self, channel: bytes, message: bytes, *, is_shard: bool = False) -> int:
         """Send a message to all clients that listen to `channel`. Returns the number of deliveries at this keeper."""
-        self.published.append((channel, message, False))
-        return self.deliver(channel, message)
+        self.published.append((channel, message, is_shard))
+        return self.deliver(channel, message, is_shard=is_shard)
 
-    def deliver(self, channel: bytes, message: bytes) -> int:
+    def deliver(self, channel: bytes, message: bytes, *, is_shard: bool = False) -> int:
         """The same for messages that were published at other nodes."""
+        if is_shard:
+            return self._push(self.by_shard.get(channel, ()), Push([b"smessage", channel, message]))
         count = self._push(self.by_name.get(channel, ()), Push([b"message", channel, message]))
         for pattern, clients in self.by_pattern.items():
             if matcher(pattern)(channel):
                 count += self._push(clients, Push([b"pmessage", pattern, channel, message]))
         return count
-
-    def publish_shard(self, channel: bytes, message: bytes) -> int:
-        """`publish` for the channels of SSUBSCRIBE."""
-        self.published.append((channel, message, True))
-        return self.deliver_shard(channel, message)
-
-    def deliver_shard(self, channel: bytes, message: bytes) -> int:
-        """The same for messages that were published at other nodes."""
-        return self._push(self.by_shard.get(channel, ()), Push([b"smessage", channel, message]))
 
     def unsubscribe_all(self, client: "Client") -> None:
         """End all subscriptions of `client`."""

@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any, TypeVar
 
 from meshflow.keyspace.replies import CommandError, Reply, Wait
@@ -86,20 +87,23 @@ PLAIN: dict[bytes, Command] = {}
 """The commands that access one key, and do not wait."""
 
 
-def command(name: str, flags: str = "", keys: KeyFinder = FIRST) -> Callable[[Function], Function]:
+def command(name: str, flags: str = "", keys: KeyFinder = FIRST, /, **fixed: object) -> Callable[[Function], Function]:
     """Registers a function as the command `name`. Its signature determines the possible number of arguments.
 
-    A name that ends with a space belongs to a command that can also be used without a subcommand.
+    A name that ends with a space belongs to a command that can also be used without a subcommand. Commands that
+    differ in a detail share a function: `fixed` has the values of its keyword-only parameters.
     """
 
     def register(function: Function) -> Function:
-        subject, *arguments = inspect.signature(function).parameters.values()
+        parameters = inspect.signature(function).parameters
+        assert fixed.keys() <= parameters.keys(), name
+        subject, *arguments = (each for each in parameters.values() if each.kind is not each.KEYWORD_ONLY)
         required = sum(each.default is each.empty and each.kind is not each.VAR_POSITIONAL for each in arguments)
         endless = any(each.kind is each.VAR_POSITIONAL for each in arguments)
         names = 1 + name.strip().count(" ")
         entry = Command(
             name=name.strip().lower().replace(" ", "|"),
-            run=function,
+            run=_with_defaults(function, fixed) if fixed else function,
             on_keys=subject.name == "db",
             words=names,
             min_words=names + required,
@@ -116,6 +120,13 @@ def command(name: str, flags: str = "", keys: KeyFinder = FIRST) -> Callable[[Fu
         return function
 
     return register
+
+
+def _with_defaults(function: Any, fixed: dict[str, object]) -> FunctionType:
+    """A copy of a function with these defaults. `partial` would take time in each request."""
+    copy = FunctionType(function.__code__, function.__globals__, argdefs=function.__defaults__)
+    copy.__kwdefaults__ = (function.__kwdefaults__ or {}) | fixed
+    return copy
 
 
 def family(name: str) -> Command:

@@ -221,7 +221,7 @@ class ClusterMember:
                         self.replica.send_full_copy(sessions, sender, self._send)
             case Published(messages=messages):
                 for channel, text, is_shard in messages:
-                    (self._engine.channels.deliver_shard if is_shard else self._engine.channels.deliver)(channel, text)
+                    self._engine.channels.deliver(channel, text, is_shard=is_shard)
             case _:
                 self.coordinator.handle(sender, message)
                 self._install()

@@ -1,6 +1,5 @@
 """Strings as arrays of bits. Bit 0 is the highest bit of the first byte."""
 
-from collections.abc import Sequence
 from typing import NamedTuple
 
 from meshflow.keyspace.commands.strings import MAX_BYTES
@@ -194,17 +193,9 @@ class Field(NamedTuple):
         return min(max(number, low), high) if overflow == "SAT" else self.wrap(number)
 
 
-@command("BITFIELD", "write denyoom")
-def bitfield(db: Database, key: bytes, *operations: bytes) -> Reply:
-    return _bitfield(db, key, operations)
-
-
-@command("BITFIELD_RO", "readonly fast")
-def bitfield_ro(db: Database, key: bytes, *operations: bytes) -> Reply:
-    return _bitfield(db, key, operations, only_read=True)
-
-
-def _bitfield(db: Database, key: bytes, operations: Sequence[bytes], *, only_read: bool = False) -> Reply:
+@command("BITFIELD", "write denyoom", only_read=False)
+@command("BITFIELD_RO", "readonly fast", only_read=True)
+def bitfield(db: Database, key: bytes, *operations: bytes, only_read: bool) -> Reply:
     parser, overflow = Options(operations), "WRAP"
     planned: list[tuple[str, Field, int, str]] = []
     while parser:

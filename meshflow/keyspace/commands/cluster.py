@@ -81,12 +81,10 @@ def cluster_keyslot(client: Client, key: bytes) -> Reply:
 
 
 @command("READONLY", "fast", NO_KEYS)
+@command("READWRITE", "fast", NO_KEYS)
+@command("ASKING", "fast", NO_KEYS)
 def readonly(client: Client) -> Reply:
     """Do nothing: clients of a cluster may send this command, and every keeper allows them to read."""
     if len({keeper for span in client.engine.host.spans(client) for keeper in span.keepers}) == 1:
         raise CommandError("ERR This instance has cluster support disabled")
     return OK
-
-
-command("READWRITE", "fast", NO_KEYS)(readonly)
-command("ASKING", "fast", NO_KEYS)(readonly)

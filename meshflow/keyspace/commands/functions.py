@@ -1,7 +1,6 @@
 """Libraries of Lua functions. Unlike scripts, they are copied together with the keys."""
 
 import re
-from collections.abc import Sequence
 from functools import partial
 
 from meshflow.keyspace.client import Client
@@ -145,7 +144,9 @@ def function_kill(client: Client) -> Reply:
     raise CommandError("NOTBUSY No scripts in execution right now.")
 
 
-def _call(client: Client, name: bytes, count: bytes, rest: Sequence[bytes], *, only_reads: bool) -> Reply:
+@command("FCALL", "noscript movablekeys", Counted(2), only_reads=False)
+@command("FCALL_RO", "noscript readonly movablekeys", Counted(2), only_reads=True)
+def fcall(client: Client, name: bytes, count: bytes, *rest: bytes, only_reads: bool) -> Reply:
     function = _find(client.database.space, name)
     if function is None:
         raise CommandError("ERR Function not found")
@@ -153,13 +154,3 @@ def _call(client: Client, name: bytes, count: bytes, rest: Sequence[bytes], *, o
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
     run = partial(client.engine.get_scripts().run_function, function)
     return run_for(client, run, count, rest, only_reads=only_reads or b"no-writes" in function.flags)
-
-
-@command("FCALL", "noscript movablekeys", Counted(2))
-def fcall(client: Client, name: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _call(client, name, count, rest, only_reads=False)
-
-
-@command("FCALL_RO", "noscript readonly movablekeys", Counted(2))
-def fcall_ro(client: Client, name: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _call(client, name, count, rest, only_reads=True)

@@ -231,31 +231,20 @@ def _within(db: Database, key: bytes, middle: Place, rest: Sequence[bytes], *, s
     return wanted.run(db, key)
 
 
-def _near(db: Database, key: bytes, member: bytes, rest: Sequence[bytes], *, stores: bool) -> Reply:
-    """The same around a member. If there is no such key, Redis reads neither the radius nor the unit."""
-    rest = rest if _places(db, key) else (b"0", b"m", *rest[2:])
-    return _within(db, key, _member_place(db, key, member), rest, stores=stores)
-
-
-@command("GEORADIUS", "write denyoom", Optional(6, (b"STORE", b"STOREDIST")))
+@command("GEORADIUS", "write denyoom", Optional(6, (b"STORE", b"STOREDIST")), stores=True)
+@command("GEORADIUS_RO", "readonly", stores=False)
 def georadius(
-    db: Database, key: bytes, longitude: bytes, latitude: bytes, radius: bytes, unit: bytes, *options: bytes
+    db: Database, key: bytes, longitude: bytes, latitude: bytes, radius: bytes, unit: bytes, *rest: bytes, stores: bool
 ) -> Reply:
-    return _within(db, key, _place(longitude, latitude), (radius, unit, *options), stores=True)
+    return _within(db, key, _place(longitude, latitude), (radius, unit, *rest), stores=stores)
 
 
-@command("GEORADIUS_RO", "readonly")
-def georadius_ro(
-    db: Database, key: bytes, longitude: bytes, latitude: bytes, radius: bytes, unit: bytes, *options: bytes
+@command("GEORADIUSBYMEMBER", "write denyoom", Optional(5, (b"STORE", b"STOREDIST")), stores=True)
+@command("GEORADIUSBYMEMBER_RO", "readonly", stores=False)
+def georadiusbymember(
+    db: Database, key: bytes, member: bytes, radius: bytes, unit: bytes, *rest: bytes, stores: bool
 ) -> Reply:
-    return _within(db, key, _place(longitude, latitude), (radius, unit, *options), stores=False)
-
-
-@command("GEORADIUSBYMEMBER", "write denyoom", Optional(5, (b"STORE", b"STOREDIST")))
-def georadiusbymember(db: Database, key: bytes, member: bytes, radius: bytes, unit: bytes, *options: bytes) -> Reply:
-    return _near(db, key, member, (radius, unit, *options), stores=True)
-
-
-@command("GEORADIUSBYMEMBER_RO", "readonly")
-def georadiusbymember_ro(db: Database, key: bytes, member: bytes, radius: bytes, unit: bytes, *options: bytes) -> Reply:
-    return _near(db, key, member, (radius, unit, *options), stores=False)
+    """If there is no such key, Redis reads neither the radius nor the unit."""
+    if not _places(db, key):
+        radius, unit = b"0", b"m"
+    return _within(db, key, _member_place(db, key, member), (radius, unit, *rest), stores=stores)

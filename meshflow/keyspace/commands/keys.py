@@ -5,6 +5,7 @@ from copy import copy
 from itertools import islice
 
 from meshflow.keyspace.commands.scan import ScanOptions
+from meshflow.keyspace.commands.strings import UNITS
 from meshflow.keyspace.database import DATABASES, Database, Value
 from meshflow.keyspace.glob import matcher
 from meshflow.keyspace.members import MemberSet
@@ -17,19 +18,16 @@ from meshflow.keyspace.table import ALL, FIRST_TWO, NO_KEYS, command
 
 
 @command("DEL", "write", ALL)
+@command("UNLINK", "write fast", ALL)
 def del_(db: Database, key: bytes, *keys: bytes) -> Reply:
     return sum(db.find(each) is not None and db.remove(each) for each in (key, *keys))
 
 
-command("UNLINK", "write fast", ALL)(del_)
-
-
 @command("EXISTS", "readonly fast", ALL)
+@command("TOUCH", "readonly fast", ALL)
 def exists(db: Database, key: bytes, *keys: bytes) -> Reply:
     return sum(db.find(each) is not None for each in (key, *keys))
 
-
-command("TOUCH", "readonly fast", ALL)(exists)
 
 TYPES = {bytes: "string", bytearray: "string", MemberSet: "set", SortedSet: "zset", dict: "hash", Stream: "stream"}
 
@@ -119,32 +117,14 @@ def copy_(db: Database, source: bytes, destination: bytes, *options: bytes) -> R
 # --- expiry ---
 
 
-@command("EXPIRE", "write fast")
-def expire(db: Database, key: bytes, seconds: bytes, *options: bytes) -> Reply:
-    return _expire(db, key, "expire", seconds, 1000, db.space.now_ms, options)
-
-
-@command("PEXPIRE", "write fast")
-def pexpire(db: Database, key: bytes, milliseconds: bytes, *options: bytes) -> Reply:
-    return _expire(db, key, "pexpire", milliseconds, 1, db.space.now_ms, options)
-
-
-@command("EXPIREAT", "write fast")
-def expireat(db: Database, key: bytes, seconds: bytes, *options: bytes) -> Reply:
-    return _expire(db, key, "expireat", seconds, 1000, 0, options)
-
-
-@command("PEXPIREAT", "write fast")
-def pexpireat(db: Database, key: bytes, milliseconds: bytes, *options: bytes) -> Reply:
-    return _expire(db, key, "pexpireat", milliseconds, 1, 0, options)
-
-
-def _expire(
-    db: Database, key: bytes, name: str, amount: bytes, factor: int, start_ms: int, options: Sequence[bytes]
-) -> Reply:
-    """Let `key` expire `amount` times `factor` milliseconds after `start_ms`, if `options` allow it."""
+@command("EXPIRE", "write fast", name="expire", unit="EX")
+@command("PEXPIRE", "write fast", name="pexpire", unit="PX")
+@command("EXPIREAT", "write fast", name="expireat", unit="EXAT")
+@command("PEXPIREAT", "write fast", name="pexpireat", unit="PXAT")
+def expire(db: Database, key: bytes, amount: bytes, *options: bytes, name: str, unit: str) -> Reply:
     conditions = _conditions(options)
-    due = integer(amount) * factor + start_ms
+    factor, relative = UNITS[unit]
+    due = integer(amount) * factor + (db.space.now_ms if relative else 0)
     if not -INT_MAX <= due <= INT_MAX or abs(integer(amount)) > INT_MAX // factor:
         raise CommandError(f"ERR invalid expire time in '{name}' command")
     if db.find(key) is None:
@@ -184,32 +164,17 @@ def persist(db: Database, key: bytes) -> Reply:
     return 1
 
 
-@command("PEXPIRETIME", "readonly fast")
-def pexpiretime(db: Database, key: bytes) -> Reply:
-    return _due(db, key)
-
-
-@command("EXPIRETIME", "readonly fast")
-def expiretime(db: Database, key: bytes) -> Reply:
-    due = _due(db, key)
-    return due if due < 0 else (due + 500) // 1000
-
-
-@command("PTTL", "readonly fast")
-def pttl(db: Database, key: bytes) -> Reply:
-    due = _due(db, key)
-    return due if due < 0 else due - db.space.now_ms
-
-
-@command("TTL", "readonly fast")
-def ttl(db: Database, key: bytes) -> Reply:
-    due = _due(db, key)
-    return due if due < 0 else (due - db.space.now_ms + 500) // 1000
-
-
-def _due(db: Database, key: bytes) -> int:
-    """The Unix time in milliseconds at which `key` expires; -1 if it does not expire, -2 if it does not exist."""
-    return -2 if db.find(key) is None else db.expires_at_ms.get(key, -1)
+@command("TTL", "readonly fast", unit="EX")
+@command("PTTL", "readonly fast", unit="PX")
+@command("EXPIRETIME", "readonly fast", unit="EXAT")
+@command("PEXPIRETIME", "readonly fast", unit="PXAT")
+def ttl(db: Database, key: bytes, *, unit: str) -> Reply:
+    """When `key` expires, rounded to the unit; -1 if it does not expire, -2 if it does not exist."""
+    due = -2 if db.find(key) is None else db.expires_at_ms.get(key, -1)
+    if due < 0:
+        return due
+    factor, relative = UNITS[unit]
+    return (due - (db.space.now_ms if relative else 0) + factor // 2) // factor
 
 
 # --- all keys ---
@@ -243,24 +208,14 @@ def dbsize(db: Database) -> Reply:
     return len(db.values)
 
 
-@command("FLUSHDB", "write", NO_KEYS)
-def flushdb(db: Database, *how: bytes) -> Reply:
-    _check_how(how)
-    db.clear()
-    return OK
-
-
-@command("FLUSHALL", "write", NO_KEYS)
-def flushall(db: Database, *how: bytes) -> Reply:
-    _check_how(how)
-    for each in db.space.databases:
-        each.clear()
-    return OK
-
-
-def _check_how(how: Sequence[bytes]) -> None:
+@command("FLUSHDB", "write", NO_KEYS, everywhere=False)
+@command("FLUSHALL", "write", NO_KEYS, everywhere=True)
+def flush(db: Database, *how: bytes, everywhere: bool) -> Reply:
     if how and (len(how) > 1 or how[0].upper() not in (b"SYNC", b"ASYNC")):
         raise syntax_error()
+    for each in db.space.databases if everywhere else [db]:
+        each.clear()
+    return OK
 
 
 @command("SWAPDB", "write fast", NO_KEYS)

@@ -1,7 +1,7 @@
 """Lists, which programs use as queues, and the commands that wait for an element."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 from itertools import islice
 
 from meshflow.keyspace.database import Database, List
@@ -13,46 +13,22 @@ from meshflow.keyspace.table import ALL_BUT_LAST, FIRST_TWO, Counted, command
 LEFT, RIGHT = b"LEFT", b"RIGHT"
 
 
-@command("LPUSH", "write denyoom fast")
-def lpush(db: Database, key: bytes, element: bytes, *elements: bytes) -> Reply:
-    return _push(db, db.make(key, deque), key, LEFT, (element, *elements))
-
-
-@command("RPUSH", "write denyoom fast")
-def rpush(db: Database, key: bytes, element: bytes, *elements: bytes) -> Reply:
-    return _push(db, db.make(key, deque), key, RIGHT, (element, *elements))
-
-
-@command("LPUSHX", "write denyoom fast")
-def lpushx(db: Database, key: bytes, element: bytes, *elements: bytes) -> Reply:
-    return _push(db, db.get(key, deque), key, LEFT, (element, *elements))
-
-
-@command("RPUSHX", "write denyoom fast")
-def rpushx(db: Database, key: bytes, element: bytes, *elements: bytes) -> Reply:
-    return _push(db, db.get(key, deque), key, RIGHT, (element, *elements))
-
-
-def _push(db: Database, values: List | None, key: bytes, side: bytes, elements: Iterable[bytes]) -> int:
-    """Add `elements` to the list at `key`, one after the other. Returns its new length. None: there is no list."""
+@command("LPUSH", "write denyoom fast", side=LEFT)
+@command("RPUSH", "write denyoom fast", side=RIGHT)
+@command("LPUSHX", "write denyoom fast", side=LEFT, creates=False)
+@command("RPUSHX", "write denyoom fast", side=RIGHT, creates=False)
+def push(db: Database, key: bytes, element: bytes, *elements: bytes, side: bytes, creates: bool = True) -> Reply:
+    values = db.make(key, deque) if creates else db.get(key, deque)
     if values is None:
         return 0
-    (values.extendleft if side == LEFT else values.extend)(elements)
+    (values.extendleft if side == LEFT else values.extend)((element, *elements))
     db.changed(key)
     return len(values)
 
 
-@command("LPOP", "write fast")
-def lpop(db: Database, key: bytes, count: bytes | None = None) -> Reply:
-    return _pop(db, key, LEFT, count)
-
-
-@command("RPOP", "write fast")
-def rpop(db: Database, key: bytes, count: bytes | None = None) -> Reply:
-    return _pop(db, key, RIGHT, count)
-
-
-def _pop(db: Database, key: bytes, side: bytes, count: bytes | None) -> Reply:
+@command("LPOP", "write fast", side=LEFT)
+@command("RPOP", "write fast", side=RIGHT)
+def pop(db: Database, key: bytes, count: bytes | None = None, *, side: bytes) -> Reply:
     wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
     if wanted < 0:
         raise CommandError("ERR value is out of range, must be positive")
@@ -68,8 +44,8 @@ def _pop(db: Database, key: bytes, side: bytes, count: bytes | None) -> Reply:
 
 def pop_elements(db: Database, key: bytes, values: List, side: bytes, count: int = 1) -> list[bytes]:
     """Remove up to `count` elements from one end of the list at `key`, and return them."""
-    pop = values.popleft if side == LEFT else values.pop
-    popped = [pop() for _ in range(min(count, len(values)))]
+    take = values.popleft if side == LEFT else values.pop
+    popped = [take() for _ in range(min(count, len(values)))]
     if popped:
         db.shrunk(key, values)
     return popped
@@ -224,7 +200,7 @@ def move(db: Database, source: bytes, destination: bytes, wherefrom: bytes, wher
         return None
     db.get(destination, deque)
     [element] = pop_elements(db, source, values, wherefrom)
-    _push(db, db.make(destination, deque), destination, whereto, [element])
+    push(db, destination, element, side=whereto)
     return element
 
 
@@ -264,18 +240,10 @@ def timeout_s(text: bytes) -> float:
     return seconds
 
 
-@command("BLPOP", "write noscript blocking", ALL_BUT_LAST)
-def blpop(db: Database, key: bytes, *rest: bytes) -> Reply | Wait:
-    return _pop_or_wait(db, (key, *rest), LEFT)
-
-
-@command("BRPOP", "write noscript blocking", ALL_BUT_LAST)
-def brpop(db: Database, key: bytes, *rest: bytes) -> Reply | Wait:
-    return _pop_or_wait(db, (key, *rest), RIGHT)
-
-
-def _pop_or_wait(db: Database, arguments: Sequence[bytes], side: bytes) -> Reply | Wait:
-    *keys, timeout = arguments
+@command("BLPOP", "write noscript blocking", ALL_BUT_LAST, side=LEFT)
+@command("BRPOP", "write noscript blocking", ALL_BUT_LAST, side=RIGHT)
+def pop_or_wait(db: Database, first: bytes, *rest: bytes, side: bytes) -> Reply | Wait:
+    *keys, timeout = first, *rest
     seconds = timeout_s(timeout)
     for key in keys:
         values = db.get(key, deque)
@@ -297,15 +265,11 @@ def blmove(
     db: Database, source: bytes, destination: bytes, wherefrom: bytes, whereto: bytes, timeout: bytes
 ) -> Reply | Wait:
     sides = _side(wherefrom), _side(whereto)
-    return _move_or_wait(db, source, timeout, lambda: move(db, source, destination, *sides))
+    seconds = timeout_s(timeout)
+    element = move(db, source, destination, *sides)
+    return Wait([source], seconds, None) if element is None else element
 
 
 @command("BRPOPLPUSH", "write denyoom noscript blocking", FIRST_TWO)
 def brpoplpush(db: Database, source: bytes, destination: bytes, timeout: bytes) -> Reply | Wait:
-    return _move_or_wait(db, source, timeout, lambda: move(db, source, destination, RIGHT, LEFT))
-
-
-def _move_or_wait(db: Database, source: bytes, timeout: bytes, moved: Callable[[], bytes | None]) -> Reply | Wait:
-    seconds = timeout_s(timeout)
-    element = moved()
-    return Wait([source], seconds, None) if element is None else element
+    return blmove(db, source, destination, RIGHT, LEFT, timeout)

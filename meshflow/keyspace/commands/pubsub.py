@@ -1,8 +1,5 @@
 """Channels: a message reaches all subscribers of this moment, and nobody else."""
 
-from collections.abc import Sequence
-from typing import NamedTuple
-
 from meshflow.keyspace.channels import Listeners, add, remove
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.glob import matcher
@@ -10,29 +7,24 @@ from meshflow.keyspace.replies import Push, Reply, Several
 from meshflow.keyspace.table import ALL, FIRST, NO_KEYS, command
 
 
-class Kind(NamedTuple):
-    """One of the three kinds of subscriptions."""
-
-    word: bytes
-    """The first word of an answer, which follows `un` when a subscription ends."""
-    listeners: Listeners
-    subscriptions: dict[bytes, None]
-
-
-def _kind(client: Client, word: bytes) -> Kind:
+def _subscriptions(client: Client, word: bytes) -> tuple[Listeners, dict[bytes, None]]:
+    """The subscriptions of all clients, and of this one, of the kind that the command `word` makes."""
     channels = client.engine.channels
     return {
-        b"subscribe": Kind(word, channels.by_name, client.channels),
-        b"psubscribe": Kind(word, channels.by_pattern, client.patterns),
-        b"ssubscribe": Kind(word, channels.by_shard, client.shard_channels),
+        b"subscribe": (channels.by_name, client.channels),
+        b"psubscribe": (channels.by_pattern, client.patterns),
+        b"ssubscribe": (channels.by_shard, client.shard_channels),
     }[word]
 
 
-def _subscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
-    kind = _kind(client, word)
+@command("SUBSCRIBE", "pubsub noscript", NO_KEYS, word=b"subscribe")
+@command("PSUBSCRIBE", "pubsub noscript", NO_KEYS, word=b"psubscribe")
+@command("SSUBSCRIBE", "pubsub noscript", ALL, word=b"ssubscribe")
+def subscribe(client: Client, first: bytes, *more: bytes, word: bytes) -> Reply:
+    listeners, own = _subscriptions(client, word)
     replies = []
-    for channel in channels:
-        add(kind.listeners, kind.subscriptions, channel, client)
+    for channel in (first, *more):
+        add(listeners, own, channel, client)
         if client.engine.channels.on_listening is not None:
             client.engine.channels.on_listening(channel)
         replies.append(Push([word, channel, _count(client, word)]))
@@ -40,13 +32,16 @@ def _subscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
     return Several(replies)
 
 
-def _unsubscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
+@command("UNSUBSCRIBE", "pubsub noscript", NO_KEYS, word=b"subscribe")
+@command("PUNSUBSCRIBE", "pubsub noscript", NO_KEYS, word=b"psubscribe")
+@command("SUNSUBSCRIBE", "pubsub noscript", ALL, word=b"ssubscribe")
+def unsubscribe(client: Client, *channels: bytes, word: bytes) -> Reply:
     """End the subscriptions to `channels`, or to all if there are none in the request."""
-    kind = _kind(client, word)
+    listeners, own = _subscriptions(client, word)
     answer = word.replace(b"sub", b"unsub")
     replies = []
-    for channel in channels or list(kind.subscriptions):
-        remove(kind.listeners, kind.subscriptions, channel, client)
+    for channel in channels or list(own):
+        remove(listeners, own, channel, client)
         replies.append(Push([answer, channel, _count(client, word)]))
     client.guard()
     return Several(replies or [Push([answer, None, _count(client, word)])])
@@ -56,44 +51,10 @@ def _count(client: Client, word: bytes) -> int:
     return len(client.shard_channels) if word == b"ssubscribe" else len(client.channels) + len(client.patterns)
 
 
-@command("SUBSCRIBE", "pubsub noscript", NO_KEYS)
-def subscribe(client: Client, channel: bytes, *channels: bytes) -> Reply:
-    return _subscribe(client, b"subscribe", (channel, *channels))
-
-
-@command("PSUBSCRIBE", "pubsub noscript", NO_KEYS)
-def psubscribe(client: Client, pattern: bytes, *patterns: bytes) -> Reply:
-    return _subscribe(client, b"psubscribe", (pattern, *patterns))
-
-
-@command("SSUBSCRIBE", "pubsub noscript", ALL)
-def ssubscribe(client: Client, channel: bytes, *channels: bytes) -> Reply:
-    return _subscribe(client, b"ssubscribe", (channel, *channels))
-
-
-@command("UNSUBSCRIBE", "pubsub noscript", NO_KEYS)
-def unsubscribe(client: Client, *channels: bytes) -> Reply:
-    return _unsubscribe(client, b"subscribe", channels)
-
-
-@command("PUNSUBSCRIBE", "pubsub noscript", NO_KEYS)
-def punsubscribe(client: Client, *patterns: bytes) -> Reply:
-    return _unsubscribe(client, b"psubscribe", patterns)
-
-
-@command("SUNSUBSCRIBE", "pubsub noscript", ALL)
-def sunsubscribe(client: Client, *channels: bytes) -> Reply:
-    return _unsubscribe(client, b"ssubscribe", channels)
-
-
-@command("PUBLISH", "pubsub fast", NO_KEYS)
-def publish(client: Client, channel: bytes, message: bytes) -> Reply:
-    return client.engine.channels.publish(channel, message)
-
-
-@command("SPUBLISH", "pubsub fast", FIRST)
-def spublish(client: Client, channel: bytes, message: bytes) -> Reply:
-    return client.engine.channels.publish_shard(channel, message)
+@command("PUBLISH", "pubsub fast", NO_KEYS, is_shard=False)
+@command("SPUBLISH", "pubsub fast", FIRST, is_shard=True)
+def publish(client: Client, channel: bytes, message: bytes, *, is_shard: bool) -> Reply:
+    return client.engine.channels.publish(channel, message, is_shard=is_shard)
 
 
 @command("PUBSUB CHANNELS", "pubsub", NO_KEYS)

@@ -1,5 +1,6 @@
 """Ranges of sorted sets: by rank, by score, or by member if all have the same score."""
 
+import math
 from collections.abc import Callable, Sequence
 
 from meshflow.keyspace.commands.lists import bounds
@@ -8,6 +9,8 @@ from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import CommandError, Pairs, Reply, syntax_error
 from meshflow.keyspace.sorted_set import Edge, SortedSet
 from meshflow.protocol.structs import Struct
+
+OPTIONS = ("BYSCORE", "BYLEX", "REV", "LIMIT", "WITHSCORES")
 
 
 def score_edge(text: bytes) -> Edge:
@@ -20,9 +23,6 @@ def score_edge(text: bytes) -> Edge:
     return Edge(real(text if inside else text[1:], "ERR min or max is not a float"), inside)
 
 
-_HIGHEST = float("inf")
-
-
 def lex_edge(text: bytes) -> Edge:
     """Read an edge such as `[a`, `(a` without `a` itself, `-` before all members and `+` after all members.
 
@@ -30,7 +30,7 @@ def lex_edge(text: bytes) -> Edge:
         CommandError: the text is not an edge.
     """
     if text in (b"-", b"+"):
-        return Edge(_HIGHEST if text == b"+" else -_HIGHEST, True)
+        return Edge(math.inf if text == b"+" else -math.inf, True)
     if text[:1] not in (b"[", b"("):
         raise CommandError("ERR min or max not valid string range item")
     return Edge(text[1:], text.startswith(b"["))
@@ -54,7 +54,7 @@ class Range(Struct):
         options: Sequence[bytes],
         *,
         by: str = "",
-        allowed: Sequence[str] = ("BYSCORE", "BYLEX", "REV", "LIMIT", "WITHSCORES"),
+        allowed: Sequence[str] = OPTIONS,
         reverse: bool = False,
         stores: bool = False,
     ) -> "Range":

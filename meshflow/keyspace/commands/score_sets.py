@@ -66,7 +66,7 @@ def _keys(name: str, count: bytes, rest: Sequence[bytes]) -> tuple[Sequence[byte
     """The counted keys, and the arguments after them."""
     number = integer(count)
     if number < 1:
-        raise CommandError(f"ERR at least 1 input key is needed for '{name.lower()}' command")
+        raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
     if number > len(rest):
         raise syntax_error()
     return rest[:number], Options(rest[number:])
@@ -100,25 +100,23 @@ def _weighted(scores: Scores, weight: float) -> Scores:
     return {member: _number(score * weight) for member, score in scores.items()}
 
 
-def _register(name: str, combine: Combination) -> None:
-    """Register the command `name`, and the one that stores its result."""
-
-    def read(db: Database, count: bytes, key: bytes, *rest: bytes) -> Reply:
-        found, with_scores = _combined(db, name, combine, count, (key, *rest), stores=False)
-        return Pairs((member, found.scores[member]) for member in found) if with_scores else list(found)
-
-    def store(db: Database, destination: bytes, count: bytes, key: bytes, *rest: bytes) -> Reply:
-        found, _ = _combined(db, f"{name}STORE", combine, count, (key, *rest), stores=True)
-        db.replace(destination, found)
-        return len(found)
-
-    command(name, "readonly", Counted(1))(read)
-    command(f"{name}STORE", "write denyoom", Counted(2, also=1))(store)
+@command("ZUNION", "readonly", Counted(1), name="zunion", combine=union)
+@command("ZINTER", "readonly", Counted(1), name="zinter", combine=intersection)
+@command("ZDIFF", "readonly", Counted(1), name="zdiff", combine=difference)
+def read(db: Database, count: bytes, key: bytes, *rest: bytes, name: str, combine: Combination) -> Reply:
+    found, with_scores = _combined(db, name, combine, count, (key, *rest), stores=False)
+    return Pairs((member, found.scores[member]) for member in found) if with_scores else list(found)
 
 
-_register("ZUNION", union)
-_register("ZINTER", intersection)
-_register("ZDIFF", difference)
+@command("ZUNIONSTORE", "write denyoom", Counted(2, also=1), name="zunionstore", combine=union)
+@command("ZINTERSTORE", "write denyoom", Counted(2, also=1), name="zinterstore", combine=intersection)
+@command("ZDIFFSTORE", "write denyoom", Counted(2, also=1), name="zdiffstore", combine=difference)
+def store(
+    db: Database, target: bytes, count: bytes, key: bytes, *rest: bytes, name: str, combine: Combination
+) -> Reply:
+    found, _ = _combined(db, name, combine, count, (key, *rest), stores=True)
+    db.replace(target, found)
+    return len(found)
 
 
 @command("ZINTERCARD", "readonly", Counted(1))

@@ -32,8 +32,10 @@ def run_for(client: Client, run: Run, count: bytes, rest: Sequence[bytes], *, on
             engine.script_client, client.only_reads, client.database = None, False, database
 
 
-def _run(client: Client, digest: bytes, count: bytes, rest: Sequence[bytes], *, only_reads: bool = False) -> Reply:
-    scripts = client.engine.get_scripts()
+@command("EVALSHA", "noscript movablekeys", Counted(2), only_reads=False)
+@command("EVALSHA_RO", "noscript readonly movablekeys", Counted(2), only_reads=True)
+def evalsha(client: Client, digest: bytes, count: bytes, *rest: bytes, only_reads: bool) -> Reply:
+    scripts, digest = client.engine.get_scripts(), digest.lower()
     if digest not in scripts:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
     is_declared_read_only = scripts.only_reads(digest)
@@ -44,24 +46,10 @@ def _run(client: Client, digest: bytes, count: bytes, rest: Sequence[bytes], *, 
     )
 
 
-@command("EVAL", "noscript movablekeys", Counted(2))
-def eval_(client: Client, script: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _run(client, client.engine.get_scripts().load(script), count, rest)
-
-
-@command("EVAL_RO", "noscript readonly movablekeys", Counted(2))
-def eval_ro(client: Client, script: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _run(client, client.engine.get_scripts().load(script), count, rest, only_reads=True)
-
-
-@command("EVALSHA", "noscript movablekeys", Counted(2))
-def evalsha(client: Client, digest: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _run(client, digest.lower(), count, rest)
-
-
-@command("EVALSHA_RO", "noscript readonly movablekeys", Counted(2))
-def evalsha_ro(client: Client, digest: bytes, count: bytes, *rest: bytes) -> Reply:
-    return _run(client, digest.lower(), count, rest, only_reads=True)
+@command("EVAL", "noscript movablekeys", Counted(2), only_reads=False)
+@command("EVAL_RO", "noscript readonly movablekeys", Counted(2), only_reads=True)
+def eval_(client: Client, script: bytes, count: bytes, *rest: bytes, only_reads: bool) -> Reply:
+    return evalsha(client, client.engine.get_scripts().load(script), count, *rest, only_reads=only_reads)
 
 
 @command("SCRIPT LOAD", "noscript", NO_KEYS)

@@ -92,13 +92,11 @@ def save(client: Client) -> Reply:
 
 
 @command("REPLICAOF", "noscript", NO_KEYS)
+@command("SLAVEOF", "noscript", NO_KEYS)
 def replicaof(client: Client, host: bytes, port: bytes) -> Reply:
     if (host.upper(), port.upper()) != (b"NO", b"ONE"):
         raise CommandError("ERR copies are kept by the other nodes of the mesh, not by Redis servers")
     return OK
-
-
-command("SLAVEOF", "noscript", NO_KEYS)(replicaof)
 
 
 @command("MODULE LIST", "noscript", NO_KEYS)

@@ -125,24 +125,20 @@ def difference(sets: Sequence[MemberSet]) -> Iterable[bytes]:
     return (member for member in first if not any(member in other for other in others))
 
 
-def _register(name: str, combine: Combination) -> None:
-    """Register the command `name`, and the one that stores its result."""
-
-    def read(db: Database, key: bytes, *keys: bytes) -> Reply:
-        return Members(combine([_members(db, each) for each in (key, *keys)]))
-
-    def store(db: Database, destination: bytes, key: bytes, *keys: bytes) -> Reply:
-        members = MemberSet(combine([_members(db, each) for each in (key, *keys)]))
-        db.replace(destination, members)
-        return len(members)
-
-    command(name, "readonly", ALL)(read)
-    command(f"{name}STORE", "write denyoom", ALL)(store)
+@command("SINTER", "readonly", ALL, combine=intersection)
+@command("SUNION", "readonly", ALL, combine=union)
+@command("SDIFF", "readonly", ALL, combine=difference)
+def read(db: Database, key: bytes, *keys: bytes, combine: Combination) -> Reply:
+    return Members(combine([_members(db, each) for each in (key, *keys)]))
 
 
-_register("SINTER", intersection)
-_register("SUNION", union)
-_register("SDIFF", difference)
+@command("SINTERSTORE", "write denyoom", ALL, combine=intersection)
+@command("SUNIONSTORE", "write denyoom", ALL, combine=union)
+@command("SDIFFSTORE", "write denyoom", ALL, combine=difference)
+def store(db: Database, destination: bytes, key: bytes, *keys: bytes, combine: Combination) -> Reply:
+    members = MemberSet(combine([_members(db, each) for each in (key, *keys)]))
+    db.replace(destination, members)
+    return len(members)
 
 
 @command("SINTERCARD", "readonly", Counted(1))

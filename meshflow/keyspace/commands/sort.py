@@ -52,19 +52,15 @@ class Sorting(Struct, frozen=False):
         return wanted
 
 
-@command("SORT", "write denyoom", Optional(2, (b"STORE",)))
-def sort(db: Database, key: bytes, *options: bytes) -> Reply:
-    wanted = Sorting.parse(options, stores=True)
+@command("SORT", "write denyoom", Optional(2, (b"STORE",)), stores=True)
+@command("SORT_RO", "readonly", stores=False)
+def sort(db: Database, key: bytes, *options: bytes, stores: bool) -> Reply:
+    wanted = Sorting.parse(options, stores=stores)
     found = _sorted(db, key, wanted)
     if wanted.destination is None:
         return found
     db.replace(wanted.destination, deque(each or b"" for each in found))
     return len(found)
-
-
-@command("SORT_RO", "readonly")
-def sort_ro(db: Database, key: bytes, *options: bytes) -> Reply:
-    return _sorted(db, key, Sorting.parse(options, stores=False))
 
 
 def _sorted(db: Database, key: bytes, wanted: Sorting) -> list[bytes | None]:

@@ -1,16 +1,16 @@
 """Sorted sets: members with scores."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from meshflow.keyspace.commands.lists import timeout_s
 from meshflow.keyspace.commands.scan import scan_members
-from meshflow.keyspace.commands.score_ranges import Range, lex_edge, score_edge
+from meshflow.keyspace.commands.score_ranges import OPTIONS, Range, lex_edge, score_edge
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.numbers import format_float, integer, real
 from meshflow.keyspace.options import Options, pop_count, split_keys
 from meshflow.keyspace.replies import NULL_ARRAY, CommandError, Pairs, Reply, Wait, syntax_error
-from meshflow.keyspace.sorted_set import SortedSet
+from meshflow.keyspace.sorted_set import Edge, SortedSet
 from meshflow.keyspace.table import ALL_BUT_LAST, FIRST_TWO, Counted, command
 
 
@@ -114,16 +114,10 @@ def zrevrank(db: Database, key: bytes, member: bytes) -> Reply:
     return len(members) - 1 - members.rank(member) if member in members else None
 
 
-@command("ZCOUNT", "readonly fast")
-def zcount(db: Database, key: bytes, low: bytes, high: bytes) -> Reply:
-    edges = score_edge(low), score_edge(high)
-    start, stop = _members(db, key).span(*edges)
-    return stop - start
-
-
-@command("ZLEXCOUNT", "readonly fast")
-def zlexcount(db: Database, key: bytes, low: bytes, high: bytes) -> Reply:
-    edges = lex_edge(low), lex_edge(high)
+@command("ZCOUNT", "readonly fast", edge=score_edge)
+@command("ZLEXCOUNT", "readonly fast", edge=lex_edge)
+def zcount(db: Database, key: bytes, low: bytes, high: bytes, *, edge: Callable[[bytes], Edge]) -> Reply:
+    edges = edge(low), edge(high)
     start, stop = _members(db, key).span(*edges)
     return stop - start
 
@@ -131,9 +125,16 @@ def zlexcount(db: Database, key: bytes, low: bytes, high: bytes) -> Reply:
 # --- ranges ---
 
 
-@command("ZRANGE", "readonly")
-def zrange(db: Database, key: bytes, start: bytes, stop: bytes, *options: bytes) -> Reply:
-    return Range.parse(start, stop, options).of(_members(db, key))
+@command("ZRANGE", "readonly", by="", allowed=OPTIONS, rev=False)
+@command("ZREVRANGE", "readonly", by="", allowed=("WITHSCORES",), rev=True)
+@command("ZRANGEBYSCORE", "readonly", by="BYSCORE", allowed=("WITHSCORES", "LIMIT"), rev=False)
+@command("ZREVRANGEBYSCORE", "readonly", by="BYSCORE", allowed=("WITHSCORES", "LIMIT"), rev=True)
+@command("ZRANGEBYLEX", "readonly", by="BYLEX", allowed=("LIMIT",), rev=False)
+@command("ZREVRANGEBYLEX", "readonly", by="BYLEX", allowed=("LIMIT",), rev=True)
+def zrange(
+    db: Database, key: bytes, start: bytes, stop: bytes, *options: bytes, by: str, allowed: Sequence[str], rev: bool
+) -> Reply:
+    return Range.parse(start, stop, options, by=by, allowed=allowed, reverse=rev).of(_members(db, key))
 
 
 @command("ZRANGESTORE", "write denyoom", FIRST_TWO)
@@ -145,48 +146,11 @@ def zrangestore(db: Database, destination: bytes, source: bytes, start: bytes, s
     return len(found)
 
 
-@command("ZREVRANGE", "readonly")
-def zrevrange(db: Database, key: bytes, start: bytes, stop: bytes, *options: bytes) -> Reply:
-    return Range.parse(start, stop, options, allowed=("WITHSCORES",), reverse=True).of(_members(db, key))
-
-
-@command("ZRANGEBYSCORE", "readonly")
-def zrangebyscore(db: Database, key: bytes, low: bytes, high: bytes, *options: bytes) -> Reply:
-    return Range.parse(low, high, options, by="BYSCORE", allowed=("WITHSCORES", "LIMIT")).of(_members(db, key))
-
-
-@command("ZREVRANGEBYSCORE", "readonly")
-def zrevrangebyscore(db: Database, key: bytes, high: bytes, low: bytes, *options: bytes) -> Reply:
-    wanted = Range.parse(high, low, options, by="BYSCORE", allowed=("WITHSCORES", "LIMIT"), reverse=True)
-    return wanted.of(_members(db, key))
-
-
-@command("ZRANGEBYLEX", "readonly")
-def zrangebylex(db: Database, key: bytes, low: bytes, high: bytes, *options: bytes) -> Reply:
-    return Range.parse(low, high, options, by="BYLEX", allowed=("LIMIT",)).of(_members(db, key))
-
-
-@command("ZREVRANGEBYLEX", "readonly")
-def zrevrangebylex(db: Database, key: bytes, high: bytes, low: bytes, *options: bytes) -> Reply:
-    return Range.parse(high, low, options, by="BYLEX", allowed=("LIMIT",), reverse=True).of(_members(db, key))
-
-
-@command("ZREMRANGEBYRANK", "write")
-def zremrangebyrank(db: Database, key: bytes, start: bytes, stop: bytes) -> Reply:
-    return _remove_range(db, key, Range.parse(start, stop, ()))
-
-
-@command("ZREMRANGEBYSCORE", "write")
-def zremrangebyscore(db: Database, key: bytes, low: bytes, high: bytes) -> Reply:
-    return _remove_range(db, key, Range.parse(low, high, (), by="BYSCORE"))
-
-
-@command("ZREMRANGEBYLEX", "write")
-def zremrangebylex(db: Database, key: bytes, low: bytes, high: bytes) -> Reply:
-    return _remove_range(db, key, Range.parse(low, high, (), by="BYLEX"))
-
-
-def _remove_range(db: Database, key: bytes, wanted: Range) -> int:
+@command("ZREMRANGEBYRANK", "write", by="")
+@command("ZREMRANGEBYSCORE", "write", by="BYSCORE")
+@command("ZREMRANGEBYLEX", "write", by="BYLEX")
+def zremrange(db: Database, key: bytes, low: bytes, high: bytes, *, by: str) -> Reply:
+    wanted = Range.parse(low, high, (), by=by)
     members = _members(db, key)
     return _remove(db, key, members, wanted.members(members))
 
@@ -203,17 +167,9 @@ def pop_members(
     return [(member, score) for score, member in chosen]
 
 
-@command("ZPOPMIN", "write fast")
-def zpopmin(db: Database, key: bytes, count: bytes | None = None) -> Reply:
-    return _pop(db, key, count, highest=False)
-
-
-@command("ZPOPMAX", "write fast")
-def zpopmax(db: Database, key: bytes, count: bytes | None = None) -> Reply:
-    return _pop(db, key, count, highest=True)
-
-
-def _pop(db: Database, key: bytes, count: bytes | None, *, highest: bool) -> Reply:
+@command("ZPOPMIN", "write fast", highest=False)
+@command("ZPOPMAX", "write fast", highest=True)
+def pop(db: Database, key: bytes, count: bytes | None = None, *, highest: bool) -> Reply:
     wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
     if wanted < 0:
         raise CommandError("ERR value is out of range, must be positive")
@@ -221,18 +177,10 @@ def _pop(db: Database, key: bytes, count: bytes | None, *, highest: bool) -> Rep
     return [each for pair in popped for each in pair] if count is None else Pairs(popped)
 
 
-@command("BZPOPMIN", "write noscript blocking fast", ALL_BUT_LAST)
-def bzpopmin(db: Database, key: bytes, *rest: bytes) -> Reply | Wait:
-    return _pop_or_wait(db, (key, *rest), highest=False)
-
-
-@command("BZPOPMAX", "write noscript blocking fast", ALL_BUT_LAST)
-def bzpopmax(db: Database, key: bytes, *rest: bytes) -> Reply | Wait:
-    return _pop_or_wait(db, (key, *rest), highest=True)
-
-
-def _pop_or_wait(db: Database, arguments: Sequence[bytes], *, highest: bool) -> Reply | Wait:
-    *keys, timeout = arguments
+@command("BZPOPMIN", "write noscript blocking fast", ALL_BUT_LAST, highest=False)
+@command("BZPOPMAX", "write noscript blocking fast", ALL_BUT_LAST, highest=True)
+def pop_or_wait(db: Database, first: bytes, *rest: bytes, highest: bool) -> Reply | Wait:
+    *keys, timeout = first, *rest
     seconds = timeout_s(timeout)
     for key in keys:
         members = db.get(key, SortedSet)

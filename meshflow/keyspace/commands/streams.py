@@ -1,7 +1,5 @@
 """Streams, without their groups of consumers."""
 
-from collections.abc import Sequence
-
 from meshflow.keyspace.commands.stream_reads import StreamRequest, format_entries
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.encodings import NODE_ENTRIES
@@ -159,17 +157,11 @@ def xlen(db: Database, key: bytes) -> Reply:
     return len(db.get(key, Stream) or ())
 
 
-@command("XRANGE", "readonly")
-def xrange(db: Database, key: bytes, start: bytes, end: bytes, *options: bytes) -> Reply:
-    return _range(db, key, start, end, options, reverse=False)
-
-
-@command("XREVRANGE", "readonly")
-def xrevrange(db: Database, key: bytes, end: bytes, start: bytes, *options: bytes) -> Reply:
-    return _range(db, key, start, end, options, reverse=True)
-
-
-def _range(db: Database, key: bytes, start: bytes, end: bytes, options: Sequence[bytes], *, reverse: bool) -> Reply:
+@command("XRANGE", "readonly", reverse=False)
+@command("XREVRANGE", "readonly", reverse=True)
+def xrange(db: Database, key: bytes, start: bytes, end: bytes, *options: bytes, reverse: bool) -> Reply:
+    if reverse:
+        start, end = end, start
     low, high = range_edge(start, first=True), range_edge(end, first=False)
     parser, count = Options(options), -1
     while parser:

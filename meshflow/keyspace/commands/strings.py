@@ -76,17 +76,10 @@ def setnx(db: Database, key: bytes, value: bytes) -> Reply:
     return 1
 
 
-@command("SETEX", "write denyoom")
-def setex(db: Database, key: bytes, seconds: bytes, value: bytes) -> Reply:
-    return _set_until(db, key, due_ms("EX", seconds, db.space.now_ms, "setex"), value)
-
-
-@command("PSETEX", "write denyoom")
-def psetex(db: Database, key: bytes, milliseconds: bytes, value: bytes) -> Reply:
-    return _set_until(db, key, due_ms("PX", milliseconds, db.space.now_ms, "psetex"), value)
-
-
-def _set_until(db: Database, key: bytes, due: int, value: bytes) -> Reply:
+@command("SETEX", "write denyoom", name="setex", unit="EX")
+@command("PSETEX", "write denyoom", name="psetex", unit="PX")
+def setex(db: Database, key: bytes, amount: bytes, value: bytes, *, name: str, unit: str) -> Reply:
+    due = due_ms(unit, amount, db.space.now_ms, name)
     db.put(key, value)
     db.expire(key, due)
     return OK
@@ -153,19 +146,9 @@ def _pairs(key: bytes, value: bytes, more: tuple[bytes, ...], name: str) -> list
     return [(key, value), *zip(more[::2], more[1::2], strict=True)]
 
 
-@command("INCR", "write denyoom fast")
-def incr(db: Database, key: bytes) -> Reply:
-    return _add(db, key, 1)
-
-
-@command("DECR", "write denyoom fast")
-def decr(db: Database, key: bytes) -> Reply:
-    return _add(db, key, -1)
-
-
 @command("INCRBY", "write denyoom fast")
 def incrby(db: Database, key: bytes, amount: bytes) -> Reply:
-    return _add(db, key, integer(amount))
+    return add(db, key, amount=integer(amount))
 
 
 @command("DECRBY", "write denyoom fast")
@@ -173,10 +156,12 @@ def decrby(db: Database, key: bytes, amount: bytes) -> Reply:
     value = integer(amount)
     if value == INT_MIN:
         raise CommandError("ERR decrement would overflow")
-    return _add(db, key, -value)
+    return add(db, key, amount=-value)
 
 
-def _add(db: Database, key: bytes, amount: int) -> int:
+@command("INCR", "write denyoom fast", amount=1)
+@command("DECR", "write denyoom fast", amount=-1)
+def add(db: Database, key: bytes, *, amount: int) -> int:
     old = db.string(key)
     new = (0 if old is None else integer(old)) + amount
     if not INT_MIN <= new <= INT_MAX:
@@ -223,6 +208,7 @@ def append(db: Database, key: bytes, value: bytes) -> Reply:
 
 
 @command("GETRANGE", "readonly")
+@command("SUBSTR", "readonly")
 def getrange(db: Database, key: bytes, start: bytes, end: bytes) -> Reply:
     first, last = integer(start), integer(end)
     value = db.string(key) or b""
@@ -230,9 +216,6 @@ def getrange(db: Database, key: bytes, start: bytes, end: bytes) -> Reply:
         return b""
     first, last = (max(each + len(value), 0) if each < 0 else each for each in (first, last))
     return value[first : last + 1]
-
-
-command("SUBSTR", "readonly")(getrange)
 
 
 @command("SETRANGE", "write denyoom")
