@@ -13,6 +13,7 @@ from typing import NamedTuple
 from meshflow.keyspace.categories import commands_of
 from meshflow.keyspace.glob import matcher
 from meshflow.keyspace.key_uses import uses_of
+from meshflow.keyspace.replies import as_text
 from meshflow.keyspace.table import Command
 from meshflow.protocol.structs import Struct, replace
 
@@ -92,13 +93,13 @@ class Rights(Struct):
                 keys = []  # The request does not contain their number, so the command refuses it.
             for key, uses in zip(keys, uses_of(command.name, request, len(keys)), strict=True):
                 if not any(_allows(pattern, key, uses) for pattern in self.keys):
-                    return Refusal("key", _text(key))
+                    return Refusal("key", as_text(key))
         if self.channels != ("&*",) and command.name in _CHANNELS:
             is_pattern = command.name == "psubscribe"
             for channel in request[1 : _CHANNELS[command.name]]:
                 fits = (_matches(pattern[1:], channel) for pattern in self.channels)
-                if not (f"&{_text(channel)}" in self.channels if is_pattern else any(fits)):
-                    return Refusal("channel", _text(channel))
+                if not (f"&{as_text(channel)}" in self.channels if is_pattern else any(fits)):
+                    return Refusal("channel", as_text(channel))
         return None
 
     def describe(self) -> str:
@@ -153,10 +154,6 @@ def _allows(pattern: str, key: bytes, uses: list[str]) -> bool:
 
 def _matches(pattern: str, text: bytes) -> bool:
     return bool(matcher(pattern.encode(errors="surrogateescape"))(text))
-
-
-def _text(word: bytes) -> str:
-    return word.decode(errors="surrogateescape")
 
 
 class User(Struct):

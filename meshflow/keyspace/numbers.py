@@ -10,20 +10,27 @@ INT_MIN, INT_MAX = -(2**63), 2**63 - 1
 _REAL = re.compile(rb"[+-]?(\d+\.?\d*([eE][+-]?\d+)?|\.\d+([eE][+-]?\d+)?|inf(inity)?)", re.IGNORECASE)
 
 
-def integer(text: bytes, otherwise: str = "ERR value is not an integer or out of range") -> int:
+def integer(text: bytes, otherwise: str = "ERR value is not an integer or out of range", least: int = INT_MIN) -> int:
     """The number in `text`, which must have the form that Redis writes.
 
     Raises:
-        CommandError: the text is not such a number, or the number has more than 64 bits. `otherwise` is the text of the
-            error.
+        CommandError: the text is not such a number, or the number is below `least` or has more than 64 bits.
+            `otherwise` is the text of the error.
     """
     try:
         value = int(text)
     except ValueError:
         raise CommandError(otherwise) from None
-    if b"%d" % value != text or not INT_MIN <= value <= INT_MAX:
+    if b"%d" % value != text or not least <= value <= INT_MAX:
         raise CommandError(otherwise)
     return value
+
+
+def at_least(least: int, number: int, otherwise: str) -> int:
+    """`number`; if it is below `least`, a CommandError with the text `otherwise` is raised."""
+    if number < least:
+        raise CommandError(otherwise)
+    return number
 
 
 def real(text: bytes, otherwise: str = "ERR value is not a valid float") -> float:

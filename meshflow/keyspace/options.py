@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from meshflow.keyspace.numbers import integer
-from meshflow.keyspace.replies import CommandError, syntax_error
+from meshflow.keyspace.replies import syntax_error
 
 
 class Options:
@@ -24,6 +24,19 @@ class Options:
         found = bool(self) and self._parts[self._at].upper() == word.encode()
         self._at += found
         return found
+
+    def one_of(self, *words: str) -> str:
+        """The word among these that comes next, which is removed; empty: none does."""
+        word = self.peek().upper().decode("latin-1") if self else ""
+        if word not in words:
+            return ""
+        self._at += 1
+        return word
+
+    def end(self) -> None:
+        """Raise a CommandError if there are further arguments."""
+        if self:
+            raise syntax_error()
 
     def value(self) -> bytes:
         """The next argument, without any check.
@@ -52,10 +65,7 @@ def split_keys(count: bytes, rest: Sequence[bytes]) -> tuple[Sequence[bytes], Op
     Raises:
         CommandError: the count is not above 0.
     """
-    refusal = "ERR numkeys should be greater than 0"
-    number = integer(count, refusal)
-    if number <= 0:
-        raise CommandError(refusal)
+    number = integer(count, "ERR numkeys should be greater than 0", least=1)
     return rest[:number], Options(rest[number:])
 
 
@@ -65,16 +75,8 @@ def pop_count(options: Options) -> int:
     Raises:
         CommandError: there are other arguments, or the number is not above 0.
     """
-    wanted = 1
-    if options:
-        if not options.flag("COUNT"):
-            raise syntax_error()
-        refusal = "ERR count should be greater than 0"
-        wanted = integer(options.value(), refusal)
-        if wanted <= 0:
-            raise CommandError(refusal)
-    if options:
-        raise syntax_error()
+    wanted = integer(options.value(), "ERR count should be greater than 0", least=1) if options.flag("COUNT") else 1
+    options.end()
     return wanted
 
 
@@ -85,11 +87,7 @@ def limit_in(options: Options) -> int:
         CommandError: there are other arguments, or the number is negative.
     """
     limit = 0
-    while options:
-        if not options.flag("LIMIT"):
-            raise syntax_error()
-        refusal = "ERR LIMIT can't be negative"
-        limit = integer(options.value(), refusal)
-        if limit < 0:
-            raise CommandError(refusal)
+    while options.flag("LIMIT"):
+        limit = integer(options.value(), "ERR LIMIT can't be negative", least=0)
+    options.end()
     return limit

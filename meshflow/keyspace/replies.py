@@ -71,14 +71,14 @@ class Wait:
         self.request = request
 
 
+def as_text(word: bytes) -> str:
+    """A word of a request as text. Any bytes are allowed, and are the same again in a reply."""
+    return word.decode(errors="surrogateescape")
+
+
 def syntax_error() -> CommandError:
     """The error for unknown options of a command."""
     return CommandError("ERR syntax error")
-
-
-def unknown_subcommand(word: str, name: str) -> CommandError:
-    """The error for an unknown subcommand, or for one with too many or too few arguments."""
-    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP.")
 
 
 def wrong_type() -> CommandError:

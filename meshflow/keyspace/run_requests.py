@@ -7,7 +7,8 @@ list. All other pushes are normal.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
+from uuid import UUID
 
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
@@ -40,13 +41,11 @@ _ACTIONS = {
 """The possible requests, with the names of their arguments."""
 
 
-class _PendingSignal:
+class _PendingSignal(NamedTuple):
     """A request that its run has not answered."""
 
-    def __init__(self, run: RunId, signal: Signal, uid: Any) -> None:
-        self.run = run
-        self.signal = signal
-        self.uid = uid
+    signal: Signal
+    uid: Any
 
 
 class RunRequests:
@@ -133,14 +132,14 @@ class RunRequests:
         if problem:
             self._answer(uid, False, {"error": problem})
             return True
-        self._pending[key] = _PendingSignal(run, Signal(run, key, str(action), arguments), uid)
+        self._pending[key] = _PendingSignal(Signal(run, key, str(action), arguments), uid)
         self.repeat()
         return True
 
     def repeat(self) -> None:
         """Repeat the requests that runs have not answered. Must be called about once per second."""
         for pending in self._pending.values():
-            self._store.ask([LoadRun(pending.run)], partial(self._send_to_owner, pending))
+            self._store.ask([LoadRun(pending.signal.run)], partial(self._send_to_owner, pending))
 
     def _send_to_owner(self, pending: _PendingSignal, answers: list[Answer]) -> None:
         record = answers[0]
@@ -184,5 +183,4 @@ def _text_of(uid: Any) -> str | None:
     number = uid.attributes.get("int") if isinstance(uid, PickledObject) else None
     if not isinstance(number, int) or not 0 <= number < 1 << 128:
         return None
-    digits = f"{number:032x}"
-    return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
+    return str(UUID(int=number))

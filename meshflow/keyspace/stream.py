@@ -120,22 +120,10 @@ class Stream:
         yield from self.entries.irange(low, high, reverse=reverse)
 
     def count_to_trim(self, longest: int | None, lowest: EntryId | None) -> int:
-        """The number of entries that `trim` would remove without a limit."""
+        """The number of entries that are too many: all but `longest`, or those below `lowest`."""
         if longest is not None:
             return max(len(self.entries) - longest, 0)
         return 0 if lowest is None else int(self.entries.bisect_left(lowest))
-
-    def trim(self, longest: int | None, lowest: EntryId | None, limit: int | None) -> int:
-        """Remove the oldest entries: all but `longest`, or those below `lowest`; at most `limit`. Returns their
-        number."""
-        removed = 0
-        while self.entries and (limit is None or removed < limit):
-            oldest = self.entries.peekitem(0)[0]
-            if (longest is not None and len(self.entries) <= longest) or (lowest is not None and oldest >= lowest):
-                break
-            self.drop(oldest)
-            removed += 1
-        return removed
 
     def read_up_to(self, entry: EntryId) -> int | None:
         """The number of entries that were added up to `entry`; None if it is unknown because entries were removed."""

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any, TypeVar
 
-from meshflow.keyspace.replies import CommandError, Reply, Wait
+from meshflow.keyspace.replies import CommandError, Reply, Wait, as_text
 from meshflow.keyspace.undo import UNDO, Undo
 from meshflow.protocol.structs import Struct
 
@@ -33,7 +33,7 @@ class Keys(Struct):
 
 
 NO_KEYS, FIRST, FIRST_TWO, ALL, ALL_BUT_LAST = Keys(0, 0, 0), Keys(1, 1), Keys(1, 2), Keys(1, -1), Keys(1, -2)
-PAIRS = Keys(1, -1, 2)
+SECOND, PAIRS = Keys(2, 2), Keys(1, -1, 2)
 
 
 class Counted(Struct):
@@ -156,11 +156,7 @@ def find_command(request: list[bytes]) -> Command | CommandError:
         if found is not None:
             return found
         if len(request) == 1:
-            return CommandError(f"ERR wrong number of arguments for '{_text(name.lower())}' command")
-        return CommandError(f"ERR unknown subcommand '{_text(request[1][:128])}'. Try {_text(name)} HELP.")
-    beginning = "".join(f"'{_text(each[:128])}' " for each in request[1:])[:128]
-    return CommandError(f"ERR unknown command '{_text(request[0][:128])}', with args beginning with: {beginning}")
-
-
-def _text(name: bytes) -> str:
-    return name.decode(errors="surrogateescape")
+            return CommandError(f"ERR wrong number of arguments for '{as_text(name.lower())}' command")
+        return CommandError(f"ERR unknown subcommand '{as_text(request[1][:128])}'. Try {as_text(name)} HELP.")
+    beginning = "".join(f"'{as_text(each[:128])}' " for each in request[1:])[:128]
+    return CommandError(f"ERR unknown command '{as_text(request[0][:128])}', with args beginning with: {beginning}")

@@ -6,14 +6,10 @@ from meshflow.keyspace.access import TRUSTED, Rights, RuleError, User
 from meshflow.keyspace.categories import NAMES, commands_of
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.numbers import integer
-from meshflow.keyspace.replies import OK, CommandError, Reply
+from meshflow.keyspace.replies import OK, CommandError, Reply, as_text
 from meshflow.keyspace.table import NO_KEYS, Command, command, find_command
 
 _MAX_BITS = 4096
-
-
-def _text(word: bytes) -> str:
-    return word.decode(errors="surrogateescape")
 
 
 def _bytes(text: str) -> bytes:
@@ -37,7 +33,7 @@ def acl_list(client: Client) -> Reply:
 
 @command("ACL GETUSER", "noscript", NO_KEYS)
 def acl_getuser(client: Client, name: bytes) -> Reply:
-    user = client.engine.users.by_name.get(_text(name))
+    user = client.engine.users.by_name.get(as_text(name))
     if user is None:
         return None
     flags = ["on" if user.is_on else "off", *([] if user.needs_password else ["nopass"])]
@@ -58,10 +54,10 @@ def _describe(rights: Rights) -> dict[bytes, Reply]:
 def acl_setuser(client: Client, name: bytes, *rules: bytes) -> Reply:
     if b" " in name or b"\0" in name:
         raise CommandError("ERR Usernames can't contain spaces or null characters")
-    engine, text = client.engine, _text(name)
+    engine, text = client.engine, as_text(name)
     old = engine.users.by_name.get(text)
     try:
-        new = (old or User(text)).with_rules(map(_text, rules))
+        new = (old or User(text)).with_rules(map(as_text, rules))
     except RuleError as error:
         raise CommandError(f"ERR {error}") from None
     engine.users.by_name[text] = new
@@ -77,7 +73,7 @@ def acl_deluser(client: Client, name: bytes, *names: bytes) -> Reply:
     if b"default" in (name, *names):
         raise CommandError("ERR The 'default' user cannot be removed")
     users = client.engine.users.by_name
-    found = {each for each in map(_text, (name, *names)) if users.pop(each, None) is not None}
+    found = {each for each in map(as_text, (name, *names)) if users.pop(each, None) is not None}
     for each in list(client.engine.clients.values()):
         if each.user is not None and each.user.name in found:
             each.close()
@@ -88,9 +84,9 @@ def acl_deluser(client: Client, name: bytes, *names: bytes) -> Reply:
 def acl_cat(client: Client, category: bytes | None = None) -> Reply:
     if category is None:
         return [_bytes(name) for name in NAMES]
-    name = _text(category).lower()
+    name = as_text(category).lower()
     if name not in NAMES:
-        raise CommandError(f"ERR Unknown category '{_text(category)}'")
+        raise CommandError(f"ERR Unknown category '{as_text(category)}'")
     return [_bytes(each) for each in sorted(commands_of(name))]
 
 
@@ -109,13 +105,13 @@ def acl_genpass(client: Client, bits: bytes = b"256") -> Reply:
 
 @command("ACL DRYRUN", "noscript", NO_KEYS)
 def acl_dryrun(client: Client, name: bytes, word: bytes, *arguments: bytes) -> Reply:
-    user = client.engine.users.by_name.get(_text(name))
+    user = client.engine.users.by_name.get(as_text(name))
     if user is None:
-        raise CommandError(f"ERR User '{_text(name)}' not found")
+        raise CommandError(f"ERR User '{as_text(name)}' not found")
     request = [word, *arguments]
     found = find_command(request)
     if not isinstance(found, Command):
-        raise CommandError(f"ERR Command '{_text(word)}' not found")
+        raise CommandError(f"ERR Command '{as_text(word)}' not found")
     if not found.min_words <= len(request) <= found.max_words:
         raise CommandError(f"ERR wrong number of arguments for '{found.name}' command")
     refusal = user.refusal(found, request)

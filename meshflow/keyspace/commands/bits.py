@@ -200,13 +200,12 @@ def bitfield(db: Database, key: bytes, *operations: bytes, only_read: bool) -> R
     planned: list[tuple[str, Field, int, str]] = []
     while parser:
         if parser.flag("OVERFLOW"):
-            word = next((each for each in ("WRAP", "SAT", "FAIL") if parser.flag(each)), None)
-            if word is None:
+            overflow = parser.one_of("WRAP", "SAT", "FAIL")
+            if not overflow:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
-            overflow = word
             continue
-        name = next((each for each in ("GET", "SET", "INCRBY") if parser.flag(each)), None)
-        if name is None:
+        name = parser.one_of("GET", "SET", "INCRBY")
+        if not name:
             raise syntax_error()
         bits = Field.parse(parser.value(), parser.value())
         planned.append((name, bits, 0 if name == "GET" else integer(parser.value()), overflow))

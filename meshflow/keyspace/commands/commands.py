@@ -7,7 +7,7 @@ from meshflow.keyspace.categories import categories_of, commands_of
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.key_uses import uses_of
 from meshflow.keyspace.options import Options
-from meshflow.keyspace.replies import CommandError, Reply, syntax_error
+from meshflow.keyspace.replies import CommandError, Reply
 from meshflow.keyspace.table import COMMANDS, NO_KEYS, Command, Keys, command, family, find_command
 
 
@@ -67,8 +67,7 @@ def command_list(client: Client, *options: bytes) -> Reply:
         elif parser.flag("MODULE"):
             parser.value()
             names = []
-    if parser:
-        raise syntax_error()
+    parser.end()
     return [name.encode() for name in names]
 
 

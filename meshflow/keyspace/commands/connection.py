@@ -149,8 +149,7 @@ def client_list(client: Client, *options: bytes) -> Reply:
     elif parser.flag("TYPE"):
         kind = _known_kind(parser.value())
         chosen = [each for each in chosen if each.kind == kind]
-    if parser:
-        raise syntax_error()
+    parser.end()
     return Text("".join(f"{each.describe()}\n" for each in chosen).encode())
 
 

@@ -4,13 +4,11 @@ from meshflow.keyspace.client import Client
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.encodings import encoding_of
 from meshflow.keyspace.memory import size_of
-from meshflow.keyspace.numbers import integer
+from meshflow.keyspace.numbers import at_least, integer
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.rdb import payload, value_of
 from meshflow.keyspace.replies import OK, CommandError, Reply, syntax_error
-from meshflow.keyspace.table import NO_KEYS, Keys, command
-
-_SECOND = Keys(2, 2)
+from meshflow.keyspace.table import NO_KEYS, SECOND, command
 
 
 @command("DUMP", "readonly")
@@ -29,13 +27,10 @@ def restore(db: Database, key: bytes, ttl: bytes, data: bytes, *rest: bytes) -> 
         elif options.flag("ABSTTL"):
             is_absolute = True
         elif options.flag("IDLETIME") or options.flag("FREQ"):
-            if integer(options.value()) < 0:
-                raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
+            at_least(0, integer(options.value()), "ERR Invalid IDLETIME value, must be >= 0")
         else:
             raise syntax_error()
-    after_ms = integer(ttl)
-    if after_ms < 0:
-        raise CommandError("ERR Invalid TTL value, must be >= 0")
+    after_ms = at_least(0, integer(ttl), "ERR Invalid TTL value, must be >= 0")
     if not replaces and db.find(key) is not None:
         raise CommandError("BUSYKEY Target key name already exists.")
     db.put(key, value_of(data))
@@ -47,23 +42,23 @@ def restore(db: Database, key: bytes, ttl: bytes, data: bytes, *rest: bytes) -> 
 # --- OBJECT, MEMORY ---
 
 
-@command("OBJECT ENCODING", "readonly", _SECOND)
+@command("OBJECT ENCODING", "readonly", SECOND)
 def object_encoding(db: Database, key: bytes) -> Reply:
     value = db.find(key)
     return None if value is None else encoding_of(value)
 
 
-@command("OBJECT REFCOUNT", "readonly", _SECOND)
+@command("OBJECT REFCOUNT", "readonly", SECOND)
 def object_refcount(db: Database, key: bytes) -> Reply:
     return None if db.find(key) is None else 1
 
 
-@command("OBJECT IDLETIME", "readonly", _SECOND)
+@command("OBJECT IDLETIME", "readonly", SECOND)
 def object_idletime(db: Database, key: bytes) -> Reply:
     return None if db.find(key) is None else 0
 
 
-@command("OBJECT FREQ", "readonly", _SECOND)
+@command("OBJECT FREQ", "readonly", SECOND)
 def object_freq(db: Database, key: bytes) -> Reply:
     raise CommandError(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching "
@@ -71,7 +66,7 @@ def object_freq(db: Database, key: bytes) -> Reply:
     )
 
 
-@command("MEMORY USAGE", "readonly", _SECOND)
+@command("MEMORY USAGE", "readonly", SECOND)
 def memory_usage(db: Database, key: bytes, *options: bytes) -> Reply:
     if options and (len(options) != 2 or options[0].upper() != b"SAMPLES"):
         raise syntax_error()

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from meshflow.keyspace.commands.sorted_sets import zadd
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.geohash import MAX_LATITUDE, MAX_LONGITUDE, Area, Place, decode, encode, text
-from meshflow.keyspace.numbers import integer, real
+from meshflow.keyspace.numbers import at_least, integer, real
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import NULL_ARRAY, CommandError, Reply, syntax_error
 from meshflow.keyspace.sorted_set import SortedSet
@@ -40,7 +40,7 @@ def _distance(metres: float, unit: float) -> bytes:
 @command("GEOADD", "write denyoom")
 def geoadd(db: Database, key: bytes, *arguments: bytes) -> Reply:
     parser, flags = Options(arguments), []
-    while word := next((each for each in ("NX", "XX", "CH") if parser.flag(each)), None):
+    while word := parser.one_of("NX", "XX", "CH"):
         flags.append(word.encode())
     rest = parser.rest()
     if not rest or len(rest) % 3:
@@ -108,15 +108,11 @@ class Search(Struct, frozen=False):
         Raises:
             CommandError: the option is invalid.
         """
-        word = next(
-            (each for each in ("WITHDIST", "WITHHASH", "WITHCOORD", "ASC", "DESC", "COUNT") if parser.flag(each)), ""
-        )
+        word = parser.one_of("WITHDIST", "WITHHASH", "WITHCOORD", "ASC", "DESC", "COUNT")
         if word in ("ASC", "DESC"):
             self.order = word
         elif word == "COUNT":
-            self.count = integer(parser.value())
-            if self.count <= 0:
-                raise CommandError("ERR COUNT must be > 0")
+            self.count = at_least(1, integer(parser.value()), "ERR COUNT must be > 0")
             self.any = parser.flag("ANY")
         elif word:
             self.shows.append(word)

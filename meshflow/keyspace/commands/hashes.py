@@ -5,7 +5,7 @@ from meshflow.keyspace.commands.strings import added
 from meshflow.keyspace.database import Database, Hash
 from meshflow.keyspace.numbers import INT_MAX, INT_MIN, integer, real
 from meshflow.keyspace.options import Options
-from meshflow.keyspace.replies import OK, CommandError, Pairs, Reply, syntax_error
+from meshflow.keyspace.replies import OK, CommandError, Pairs, Reply
 from meshflow.keyspace.table import command
 
 
@@ -117,8 +117,7 @@ def hrandfield(db: Database, key: bytes, count: bytes | None = None, *options: b
         return next(iter(db.space.draw(list(_fields(db, key)), 1)), None)
     wanted, parser = integer(count), Options(options)
     with_values = parser.flag("WITHVALUES")
-    if parser:
-        raise syntax_error()
+    parser.end()
     fields = _fields(db, key)
     names = db.space.draw(list(fields), wanted)
     return Pairs((name, fields[name]) for name in names) if with_values else names

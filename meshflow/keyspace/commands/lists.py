@@ -29,9 +29,7 @@ def push(db: Database, key: bytes, element: bytes, *elements: bytes, side: bytes
 @command("LPOP", "write fast", side=LEFT)
 @command("RPOP", "write fast", side=RIGHT)
 def pop(db: Database, key: bytes, count: bytes | None = None, *, side: bytes) -> Reply:
-    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
-    if wanted < 0:
-        raise CommandError("ERR value is out of range, must be positive")
+    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive", least=0)
     values = db.get(key, deque)
     if values is None:
         return None if count is None else NULL_ARRAY
@@ -160,9 +158,9 @@ def lpos(db: Database, key: bytes, element: bytes, *options: bytes) -> Reply:
                     " to start from the end of the list"
                 )
         elif parser.flag("COUNT"):
-            count = _positive(parser.value(), "COUNT")
+            count = integer(parser.value(), "ERR COUNT can't be negative", least=0)
         elif parser.flag("MAXLEN"):
-            longest = _positive(parser.value(), "MAXLEN")
+            longest = integer(parser.value(), "ERR MAXLEN can't be negative", least=0)
         else:
             raise syntax_error()
     values = db.get(key, deque) or deque()
@@ -170,14 +168,6 @@ def lpos(db: Database, key: bytes, element: bytes, *options: bytes) -> Reply:
     found = (index for index, each in islice(walked, longest or None) if each == element)
     matches = islice(found, abs(rank) - 1, None)
     return next(matches, None) if count is None else list(islice(matches, count or None))
-
-
-def _positive(value: bytes, name: str) -> int:
-    refusal = f"ERR {name} can't be negative"
-    number = integer(value, refusal)
-    if number < 0:
-        raise CommandError(refusal)
-    return number
 
 
 # --- from one list to another ---

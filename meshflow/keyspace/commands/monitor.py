@@ -1,8 +1,8 @@
 """Commands for watching the keyspace."""
 
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.numbers import integer
-from meshflow.keyspace.replies import OK, CommandError, Reply
+from meshflow.keyspace.numbers import at_least, integer
+from meshflow.keyspace.replies import OK, Reply
 from meshflow.keyspace.table import NO_KEYS, command
 
 
@@ -14,9 +14,7 @@ def monitor(client: Client) -> Reply:
 
 @command("SLOWLOG GET", "noscript", NO_KEYS)
 def slowlog_get(client: Client, count: bytes = b"10") -> Reply:
-    number = integer(count)
-    if number < -1:
-        raise CommandError("ERR count should be greater than or equal to -1")
+    number = at_least(-1, integer(count), "ERR count should be greater than or equal to -1")
     entries = list(client.engine.slow.entries)
     return [
         [each.number, each.at_ms // 1000, each.took_us, list(each.request), each.address.encode(), each.client_name]

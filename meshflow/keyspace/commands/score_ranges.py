@@ -67,7 +67,7 @@ class Range(Struct):
         parser = Options(options)
         limit, with_scores = (0, -1), False
         while parser:
-            word = next((each for each in allowed if parser.flag(each)), None)
+            word = parser.one_of(*allowed)
             if word == "LIMIT":
                 limit = integer(parser.value()), integer(parser.value())
             elif word == "WITHSCORES" and not stores:

@@ -83,8 +83,8 @@ def _combined(
         if combine is not difference and parser.flag("WEIGHTS"):
             weights = [real(parser.value(), "ERR weight value is not a float") for _ in range(number)]
         elif combine is not difference and parser.flag("AGGREGATE"):
-            word = next((each for each in AGGREGATES if parser.flag(each)), None)
-            if word is None:
+            word = parser.one_of(*AGGREGATES)
+            if not word:
                 raise syntax_error()
             aggregate = AGGREGATES[word]
         elif not stores and parser.flag("WITHSCORES"):

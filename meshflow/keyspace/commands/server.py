@@ -5,7 +5,7 @@ from collections import Counter
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.glob import matcher
 from meshflow.keyspace.information import SECTIONS, information
-from meshflow.keyspace.numbers import integer
+from meshflow.keyspace.numbers import at_least, integer
 from meshflow.keyspace.replies import OK, CommandError, Reply, Text, syntax_error
 from meshflow.keyspace.table import NO_KEYS, command
 from meshflow.keyspace.upkeep import reset_meter
@@ -62,8 +62,7 @@ def role(client: Client) -> Reply:
 def wait(client: Client, copies: bytes, timeout: bytes) -> Reply:
     """The number of copies. There is no need to wait, because all copies already have every answered change."""
     integer(copies)
-    if integer(timeout) < 0:
-        raise CommandError("ERR timeout is negative")
+    at_least(0, integer(timeout), "ERR timeout is negative")
     return client.engine.copy_count
 
 

@@ -76,9 +76,7 @@ def smove(db: Database, source: bytes, destination: bytes, member: bytes) -> Rep
 
 @command("SPOP", "write fast")
 def spop(db: Database, key: bytes, count: bytes | None = None) -> Reply:
-    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
-    if wanted < 0:
-        raise CommandError("ERR value is out of range, must be positive")
+    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive", least=0)
     members = _members(db, key)
     popped = db.space.draw(members.items, wanted)
     for member in popped:

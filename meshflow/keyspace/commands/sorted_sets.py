@@ -18,7 +18,7 @@ from meshflow.keyspace.table import ALL_BUT_LAST, FIRST_TWO, Counted, command
 def zadd(db: Database, key: bytes, first: bytes, second: bytes, *rest: bytes) -> Reply:
     parser = Options((first, second, *rest))
     flags = set[str]()
-    while word := next((each for each in ("NX", "XX", "GT", "LT", "CH", "INCR") if parser.flag(each)), None):
+    while word := parser.one_of("NX", "XX", "GT", "LT", "CH", "INCR"):
         flags.add(word)
     pairs = parser.rest()
     if not pairs or len(pairs) % 2:
@@ -170,9 +170,7 @@ def pop_members(
 @command("ZPOPMIN", "write fast", highest=False)
 @command("ZPOPMAX", "write fast", highest=True)
 def pop(db: Database, key: bytes, count: bytes | None = None, *, highest: bool) -> Reply:
-    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
-    if wanted < 0:
-        raise CommandError("ERR value is out of range, must be positive")
+    wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive", least=0)
     popped = pop_members(db, key, _members(db, key), wanted, highest=highest)
     return [each for pair in popped for each in pair] if count is None else Pairs(popped)
 
@@ -229,8 +227,7 @@ def zrandmember(db: Database, key: bytes, count: bytes | None = None, *options: 
         return next(iter(db.space.draw(list(_members(db, key)), 1)), None)
     wanted, parser = integer(count), Options(options)
     with_scores = parser.flag("WITHSCORES")
-    if parser:
-        raise syntax_error()
+    parser.end()
     members = _members(db, key)
     drawn = db.space.draw(list(members), wanted)
     return Pairs((member, members.scores[member]) for member in drawn) if with_scores else drawn

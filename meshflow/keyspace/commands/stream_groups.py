@@ -1,27 +1,25 @@
 """Groups of consumers: each entry goes to one consumer, which must acknowledge it."""
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from meshflow.keyspace.commands.stream_reads import StreamRequest, format_entries
 from meshflow.keyspace.commands.streams import range_edge
 from meshflow.keyspace.database import Database
-from meshflow.keyspace.numbers import integer
+from meshflow.keyspace.numbers import at_least, integer
 from meshflow.keyspace.options import Options
-from meshflow.keyspace.replies import NULL_ARRAY, OK, ByKey, CommandError, Reply, Wait, syntax_error, unknown_subcommand
+from meshflow.keyspace.replies import NULL_ARRAY, OK, ByKey, CommandError, Reply, Wait, as_text, syntax_error
 from meshflow.keyspace.stream import FIRST_ID, LAST_ID, EntryId, Group, Pending, Stream
-from meshflow.keyspace.table import Keys, command
-
-_SECOND = Keys(2, 2)
+from meshflow.keyspace.table import SECOND, command
 
 
-def _group(db: Database, key: bytes, name: bytes, error: str = "") -> tuple[Stream, Group]:
-    """A consumer group, which must exist."""
+def _group(db: Database, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
+    """A consumer group, which must exist. `where` is the end of the error."""
     stream = db.get(key, Stream)
     group = None if stream is None else stream.groups.get(name)
     if stream is None or group is None:
-        key_text, name_text = (each.decode(errors="surrogateescape") for each in (key, name))
-        raise CommandError(error or f"NOGROUP No such key '{key_text}' or consumer group '{name_text}'")
+        raise CommandError(f"NOGROUP No such key '{as_text(key)}' or consumer group '{as_text(name)}'{where}")
     return stream, group
 
 
@@ -41,12 +39,15 @@ def _stream(db: Database, key: bytes) -> Stream:
 def _existing(db: Database, key: bytes, name: bytes) -> Group:
     stream = _stream(db, key)
     if name not in stream.groups:
-        key_text, name_text = (each.decode(errors="surrogateescape") for each in (key, name))
-        raise CommandError(f"NOGROUP No such consumer group '{name_text}' for key name '{key_text}'")
+        raise CommandError(f"NOGROUP No such consumer group '{as_text(name)}' for key name '{as_text(key)}'")
     return stream.groups[name]
 
 
-@command("XGROUP CREATE", "write denyoom", _SECOND)
+def _unknown_option(subcommand: str) -> CommandError:
+    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try XGROUP HELP.")
+
+
+@command("XGROUP CREATE", "write denyoom", SECOND)
 def xgroup_create(db: Database, key: bytes, name: bytes, start: bytes, *options: bytes) -> Reply:
     parser, create, read = Options(options), False, None
     while parser:
@@ -55,7 +56,7 @@ def xgroup_create(db: Database, key: bytes, name: bytes, start: bytes, *options:
         elif parser.flag("ENTRIESREAD"):
             read = _entries_read(parser.value())
         else:
-            raise unknown_subcommand("CREATE", "XGROUP")
+            raise _unknown_option("CREATE")
     stream = db.make(key, Stream) if create and db.get(key, Stream) is None else _stream(db, key)
     last_id = stream.last_id if start == b"$" else EntryId.parse(start)
     if name in stream.groups:
@@ -66,18 +67,16 @@ def xgroup_create(db: Database, key: bytes, name: bytes, start: bytes, *options:
 
 
 def _entries_read(text: bytes) -> int | None:
-    count = integer(text)
-    if count < -1:
-        raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
+    count = at_least(-1, integer(text), "ERR value for ENTRIESREAD must be positive or -1")
     return None if count == -1 else count
 
 
-@command("XGROUP SETID", "write", _SECOND)
+@command("XGROUP SETID", "write", SECOND)
 def xgroup_setid(db: Database, key: bytes, name: bytes, start: bytes, *options: bytes) -> Reply:
     parser, read = Options(options), None
     while parser:
         if not parser.flag("ENTRIESREAD"):
-            raise unknown_subcommand("SETID", "XGROUP")
+            raise _unknown_option("SETID")
         read = _entries_read(parser.value())
     group = _existing(db, key, name)
     group.last_id = _stream(db, key).last_id if start == b"$" else EntryId.parse(start)
@@ -86,7 +85,7 @@ def xgroup_setid(db: Database, key: bytes, name: bytes, start: bytes, *options: 
     return OK
 
 
-@command("XGROUP DESTROY", "write", _SECOND)
+@command("XGROUP DESTROY", "write", SECOND)
 def xgroup_destroy(db: Database, key: bytes, name: bytes) -> Reply:
     if _stream(db, key).groups.pop(name, None) is None:
         return 0
@@ -94,7 +93,7 @@ def xgroup_destroy(db: Database, key: bytes, name: bytes) -> Reply:
     return 1
 
 
-@command("XGROUP CREATECONSUMER", "write denyoom", _SECOND)
+@command("XGROUP CREATECONSUMER", "write denyoom", SECOND)
 def xgroup_createconsumer(db: Database, key: bytes, name: bytes, consumer: bytes) -> Reply:
     group = _existing(db, key, name)
     if consumer in group.consumers:
@@ -104,7 +103,7 @@ def xgroup_createconsumer(db: Database, key: bytes, name: bytes, consumer: bytes
     return 1
 
 
-@command("XGROUP DELCONSUMER", "write", _SECOND)
+@command("XGROUP DELCONSUMER", "write", SECOND)
 def xgroup_delconsumer(db: Database, key: bytes, name: bytes, consumer: bytes) -> Reply:
     group = _existing(db, key, name)
     if group.consumers.pop(consumer, None) is None:
@@ -125,9 +124,8 @@ def xreadgroup(db: Database, *arguments: bytes) -> Reply | Wait:
     found = ByKey()
     chosen = []
     for key, start in zip(wanted.keys, wanted.ids, strict=True):
-        names = [each.decode(errors="surrogateescape") for each in (key, wanted.group)]
-        error = f"NOGROUP No such key '{names[0]}' or consumer group '{names[1]}' in XREADGROUP with GROUP option"
-        chosen.append((key, *_group(db, key, wanted.group, error), None if start == b">" else _own_start(start)))
+        stream, group = _group(db, key, wanted.group, " in XREADGROUP with GROUP option")
+        chosen.append((key, stream, group, None if start == b">" else _own_start(start)))
     for key, stream, group, start_id in chosen:
         if wanted.consumer not in group.consumers:
             db.changed(key)
@@ -233,9 +231,7 @@ def _matching(
 def _pending_summary(group: Group) -> Reply:
     if not group.pending:
         return [0, None, None, NULL_ARRAY]
-    counts: dict[bytes, int] = {}
-    for each in group.pending.values():
-        counts[each.consumer] = counts.get(each.consumer, 0) + 1
+    counts = Counter(each.consumer for each in group.pending.values())
     ends = [group.pending.peekitem(at)[0].format() for at in (0, -1)]
     return [len(group.pending), *ends, [[name, b"%d" % count] for name, count in sorted(counts.items())]]
 
@@ -295,9 +291,7 @@ def xautoclaim(
     parser, count, only_ids = Options(options), 100, False
     while parser:
         if parser.flag("COUNT"):
-            count = integer(parser.value(), "ERR COUNT must be > 0")
-            if count < 1:
-                raise CommandError("ERR COUNT must be > 0")
+            count = integer(parser.value(), "ERR COUNT must be > 0", least=1)
         elif parser.flag("JUSTID"):
             only_ids = True
         else:

@@ -4,11 +4,9 @@ from meshflow.keyspace.commands.stream_reads import format_entries
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.options import Options
-from meshflow.keyspace.replies import CommandError, Reply, syntax_error
+from meshflow.keyspace.replies import CommandError, Reply
 from meshflow.keyspace.stream import FIRST_ID, LAST_ID, Group, Stream
-from meshflow.keyspace.table import Keys, command
-
-_SECOND = Keys(2, 2)
+from meshflow.keyspace.table import SECOND, command
 
 
 def _stream(db: Database, key: bytes) -> Stream:
@@ -18,14 +16,13 @@ def _stream(db: Database, key: bytes) -> Stream:
     return stream
 
 
-@command("XINFO STREAM", "readonly", _SECOND)
+@command("XINFO STREAM", "readonly", SECOND)
 def xinfo_stream(db: Database, key: bytes, *options: bytes) -> Reply:
     parser, count = Options(options), 10
     full = parser.flag("FULL")
     if full and parser.flag("COUNT"):
         count = max(integer(parser.value()), 0)
-    if parser:
-        raise syntax_error()
+    parser.end()
     stream = _stream(db, key)
     first = stream.entries.peekitem(0)[0] if stream.entries else FIRST_ID
     common: dict[bytes, Reply] = {
@@ -85,7 +82,7 @@ def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply:
     }
 
 
-@command("XINFO GROUPS", "readonly", _SECOND)
+@command("XINFO GROUPS", "readonly", SECOND)
 def xinfo_groups(db: Database, key: bytes) -> Reply:
     stream = _stream(db, key)
     return [
@@ -101,7 +98,7 @@ def xinfo_groups(db: Database, key: bytes) -> Reply:
     ]
 
 
-@command("XINFO CONSUMERS", "readonly", _SECOND)
+@command("XINFO CONSUMERS", "readonly", SECOND)
 def xinfo_consumers(db: Database, key: bytes, name: bytes) -> Reply:
     stream = _stream(db, key)
     group = stream.groups.get(name)

@@ -51,18 +51,15 @@ class StreamRequest(Struct):
                 block_ms = integer(parser.value(), "ERR timeout is not an integer or out of range")
                 if block_ms < 0:
                     raise CommandError("ERR timeout is negative")
-            elif parser.flag("GROUP"):
+            elif word := parser.one_of("GROUP", "NOACK"):
                 if name == "xread":
                     raise CommandError(
-                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
+                        f"ERR The {word} option is only supported by XREADGROUP. You called XREAD instead."
                     )
-                group, consumer = parser.value(), parser.value()
-            elif parser.flag("NOACK"):
-                if name == "xread":
-                    raise CommandError(
-                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."
-                    )
-                no_ack = True
+                if word == "GROUP":
+                    group, consumer = parser.value(), parser.value()
+                else:
+                    no_ack = True
             else:
                 raise syntax_error()
         streams = parser.rest()

@@ -3,7 +3,7 @@
 from meshflow.keyspace.commands.stream_reads import StreamRequest, format_entries
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.encodings import NODE_ENTRIES
-from meshflow.keyspace.numbers import integer
+from meshflow.keyspace.numbers import at_least, integer
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import NULL_ARRAY, OK, ByKey, CommandError, Reply, Wait, syntax_error
 from meshflow.keyspace.stream import FIRST_ID, LAST_ID, EntryId, Stream
@@ -27,8 +27,8 @@ class Trim:
         Raises:
             CommandError: the option is invalid.
         """
-        kind = next((each for each in ("MAXLEN", "MINID") if options.flag(each)), None)
-        if kind is None:
+        kind = options.one_of("MAXLEN", "MINID")
+        if not kind:
             return False
         if self.longest is not None or self.lowest is not None:
             raise CommandError("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
@@ -36,15 +36,11 @@ class Trim:
         if not roughly:
             options.flag("=")
         if kind == "MAXLEN":
-            self.longest = integer(options.value())
-            if self.longest < 0:
-                raise CommandError("ERR The MAXLEN argument must be >= 0.")
+            self.longest = at_least(0, integer(options.value()), "ERR The MAXLEN argument must be >= 0.")
         else:
             self.lowest = EntryId.parse(options.value())
         if options.flag("LIMIT"):
-            self.limit = integer(options.value())
-            if self.limit < 0:
-                raise CommandError("ERR The LIMIT argument must be >= 0.")
+            self.limit = at_least(0, integer(options.value()), "ERR The LIMIT argument must be >= 0.")
             if not roughly:
                 raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
         self.is_rough = roughly
@@ -52,16 +48,16 @@ class Trim:
 
     def apply(self, stream: Stream) -> int:
         """Shorten a stream. Returns the number of removed entries."""
-        if self.longest is None and self.lowest is None:
+        count = stream.count_to_trim(self.longest, self.lowest)
+        if not count:
             return 0
-        limit = None
-        if self.is_rough:
+        most = self.limit or _ROUGHLY
+        if self.is_rough and (count < len(stream) or count > most):
             # Redis removes whole nodes in this case, and the last node may have room left.
-            count, most = stream.count_to_trim(self.longest, self.lowest), self.limit or _ROUGHLY
-            limit = min(count, most) // NODE_ENTRIES * NODE_ENTRIES
-            if count == len(stream.entries) <= most:
-                limit = count
-        return stream.trim(self.longest, self.lowest, limit)
+            count = min(count, most) // NODE_ENTRIES * NODE_ENTRIES
+        for _ in range(count):
+            stream.drop(stream.entries.peekitem(0)[0])
+        return count
 
 
 _ROUGHLY = 100 * NODE_ENTRIES
@@ -164,10 +160,9 @@ def xrange(db: Database, key: bytes, start: bytes, end: bytes, *options: bytes, 
         start, end = end, start
     low, high = range_edge(start, first=True), range_edge(end, first=False)
     parser, count = Options(options), -1
-    while parser:
-        if not parser.flag("COUNT"):
-            raise syntax_error()
+    while parser.flag("COUNT"):
         count = max(integer(parser.value()), 0)
+    parser.end()
     stream = db.get(key, Stream)
     if stream is None:
         return []
@@ -224,9 +219,7 @@ def xsetid(db: Database, key: bytes, last_id: bytes, *options: bytes) -> Reply:
     deleted: EntryId | None = None
     while parser:
         if parser.flag("ENTRIESADDED"):
-            added = integer(parser.value())
-            if added < 0:
-                raise CommandError("ERR entries_added must be positive")
+            added = at_least(0, integer(parser.value()), "ERR entries_added must be positive")
         elif parser.flag("MAXDELETEDID"):
             deleted = EntryId.parse(parser.value())
             if entry < deleted:

@@ -4,7 +4,7 @@ from decimal import Decimal, localcontext
 from math import isfinite
 
 from meshflow.keyspace.database import Database
-from meshflow.keyspace.numbers import INT_MAX, INT_MIN, integer, real
+from meshflow.keyspace.numbers import INT_MAX, INT_MIN, at_least, integer, real
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import OK, CommandError, Reply, syntax_error
 from meshflow.keyspace.table import ALL, PAIRS, command
@@ -44,7 +44,7 @@ def set_(db: Database, key: bytes, value: bytes, *options: bytes) -> Reply:
     only_new = only_old = keep = returns_old = False
     due = None
     while parser:
-        unit = next((unit for unit in UNITS if parser.flag(unit)), None)
+        unit = parser.one_of(*UNITS)
         if unit and due is None and not keep:
             due = due_ms(unit, parser.value(), db.space.now_ms, "set")
         elif not unit and parser.flag("NX") and not only_old:
@@ -102,15 +102,10 @@ def getdel(db: Database, key: bytes) -> Reply:
 @command("GETEX", "write fast")
 def getex(db: Database, key: bytes, *options: bytes) -> Reply:
     parser = Options(options)
-    due, persist = None, False
-    if parser:
-        unit = next((unit for unit in UNITS if parser.flag(unit)), None)
-        persist = not unit and parser.flag("PERSIST")
-        if not unit and not persist:
-            raise syntax_error()
-        due = due_ms(unit, parser.value(), db.space.now_ms, "getex") if unit else None
-        if parser:
-            raise syntax_error()
+    unit = parser.one_of(*UNITS)
+    persist = not unit and parser.flag("PERSIST")
+    due = due_ms(unit, parser.value(), db.space.now_ms, "getex") if unit else None
+    parser.end()
     value = db.string(key)
     if value is not None and (due is not None or persist):
         db.expire(key, due)
@@ -220,9 +215,7 @@ def getrange(db: Database, key: bytes, start: bytes, end: bytes) -> Reply:
 
 @command("SETRANGE", "write denyoom")
 def setrange(db: Database, key: bytes, offset: bytes, value: bytes) -> Reply:
-    start = integer(offset)
-    if start < 0:
-        raise CommandError("ERR offset is out of range")
+    start = at_least(0, integer(offset), "ERR offset is out of range")
     if not value:
         return len(db.string(key) or b"")
     _check_size(start + len(value))
