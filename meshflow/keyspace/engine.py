@@ -282,8 +282,6 @@ class Engine:
         self.space.now_ms, self.space.seed = change.now_ms, change.seed
         command = COMMANDS.get(change.request[0]) or find_command(change.request)
         assert isinstance(command, Command)
-        if not command.on_keys:
-            return  # Keepers of commit 0cdfa20 also log a failing script, after all its changes.
         with suppress(CommandError):  # The other engine refused it, too, after it had changed something.
             command.run(self.space.databases[change.database], *change.request[command.words :])
 

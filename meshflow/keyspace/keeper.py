@@ -95,8 +95,6 @@ class KeeperLoop(EngineHost):
         """Set once this keeper has its part in the keyspace."""
         self.is_free = asyncio.Event()
         """Set when the keeper was told to leave, and other keepers no longer need its data."""
-        self.is_stranded = asyncio.Event()
-        """Set when another process must replace this one."""
         self.name = me.node
         self._port_number = me.address.rpartition(":")[2]
         self._is_leaving = False
@@ -277,11 +275,6 @@ class KeeperLoop(EngineHost):
                 log_problem(
                     "the nodes with the keys do not respond; Redis clients wait until they continue, or have ended"
                 )
-        if self.member.is_stranded and not self.is_stranded.is_set():
-            log_problem(
-                "nodes older than version 0.1.0 have distributed the keys; this node asks them again for a share"
-            )
-            self.is_stranded.set()
         if self._is_leaving and self.member.is_free:
             self.is_free.set()
         due = min(self._membership.deadline(), self._poll_at, self._transport.deadline(), self.member.deadline())

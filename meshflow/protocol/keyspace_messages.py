@@ -1,8 +1,8 @@
 """Messages between the keepers of the keyspace: about the layout, about changes of keys, and about requests of clients.
 
 A *keeper* is a process that stores keys (`meshflow/keyspace/cluster/`). The first holder is the leader: it executes the
-requests, and the others follow. All keys together are one *shard* with the number 0. Keepers before version 0.1.0 may
-have 256 shards, each with its own leader; some messages exist only for them.
+requests, and the others follow. All keys together are one *shard* with the number 0. A layout that was stored before
+version 0.1.0 may have 256 shards, each with its own leader.
 """
 
 from typing import NamedTuple
@@ -125,7 +125,7 @@ class Settled(Struct, tag=127):
 
 
 class AskTogether(Struct, tag=128):
-    """To a keeper from before version 0.1.0: move all shards to one leader."""
+    """From a keeper of build 8 that has found a layout with several shards. It is ignored."""
 
 
 class Change(NamedTuple):
@@ -277,17 +277,6 @@ class Delivered(Struct, tag=135):
     number: int
     """The number of the layout that the gateway knows."""
     endings: tuple[DeliveryState, ...]
-
-
-class AnswerForShards(Struct, tag=134):
-    """Between keepers from before version 0.1.0: one answer for all these shards."""
-
-    number: int
-    """The number of the `ClientRequest` request."""
-    shards: tuple[int, ...]
-    value: object
-    """Native (see `requests.py`), or the text of a refusal."""
-    is_refusal: bool = False
 
 
 class Published(Struct, tag=136):

@@ -78,8 +78,6 @@ async def _serve(options: KeeperOptions) -> None:
     events = RunEvents(keeper.engine, loop, keeper.wake, mesh, options.seeds[0])
     ended = asyncio.Event()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 1024) else ended.set())
-    stranded = loop.create_task(keeper.is_stranded.wait())
-    stranded.add_done_callback(lambda _: ended.set())
     try:
         with suppress(TimeoutError):
             await asyncio.wait_for(keeper.is_ready.wait(), _READY_S)

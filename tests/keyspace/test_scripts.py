@@ -4,8 +4,6 @@ import time
 
 import pytest
 
-from meshflow.keyspace.engine import Engine
-from meshflow.protocol.keyspace_messages import Change
 from tests.keyspace.oracle import Both
 
 SCRIPTS = [
@@ -95,13 +93,6 @@ def test_script_writes_are_logged_command_by_command(both: Both, end: bytes) -> 
     """Also if it fails then."""
     both([b"EVAL", b"redis.call('set', 'a', 1) redis.call('get', 'a') redis.call('incr', 'a')" + end, b"0"])
     assert [change.request for change in both.engine.log] == [[b"set", b"a", b"1"], [b"incr", b"a"]]
-
-
-def test_replica_skips_failed_scripts_logged_by_older_nodes() -> None:
-    copy = Engine()
-    copy.replay(Change(1, 1, 0, [b"incr", b"n"]))
-    copy.replay(Change(1, 2, 0, [b"EVAL", b"redis.call('incr', 'n') error('no')", b"0"]))
-    assert copy.space.databases[0].values == {b"n": b"1"}
 
 
 @pytest.mark.parametrize(

@@ -59,6 +59,9 @@ FROZEN = """
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
 
+RETIRED = ("134",)
+"""The rows of messages that no supported release sends."""
+
 STORED = {
     "Claimed": "node epoch",
     "TasksQueued": "tasks",
@@ -87,7 +90,9 @@ STORED = {
 
 def test_the_table_of_tags_is_the_frozen_one() -> None:
     rows = dict(row.split() for row in FROZEN.replace("\n", " ").split(","))
-    assert {str(tag): cls.__name__ for tag, cls in TAGS.items()} == rows
+    assert {str(tag): cls.__name__ for tag, cls in TAGS.items()} == {
+        tag: name for tag, name in rows.items() if tag not in RETIRED
+    }
 
 
 def test_no_class_has_two_tags() -> None:
@@ -185,6 +190,8 @@ def test_every_class_stays_byte_compatible_with_commit_0cdfa20() -> None:
     lines = gzip.decompress(Path(__file__).with_name("bytes-0cdfa20.txt.gz").read_bytes()).decode().splitlines()
     assert len(lines) > 200
     for tag, digits in map(str.split, lines):
+        if tag in RETIRED:
+            continue
         kept = bytes.fromhex(digits)
         again, before = msgpack.unpackb(wire.encode(wire.decode(TAGS[int(tag)], kept))), msgpack.unpackb(kept)
         if TAGS[int(tag)] is messages.Work:  # These made-up jobs have the fields of all kinds at once.

@@ -2,10 +2,6 @@
 
 The first living keeper makes proposals, and the voters of all hosts decide (`election.py`, `ballots.py`). If there is
 no keyspace yet, the store decides who creates it.
-
-The mesh may have keepers of commit 0cdfa20. If such a keeper is alone, it distributes the keys over shards before it
-accepts another keeper. So a new keeper that finds a single one makes the proposal itself. If the keys are already
-distributed, they are first moved to one leader.
 """
 
 import random
@@ -120,19 +116,6 @@ class Coordinator:
         return next(present, min(self.alive))
 
     @property
-    def _proposes(self) -> bool:
-        """Whether this keeper is the one that proposes."""
-        if self.first == self._me.node:
-            return True
-        others = [node for node in self.alive if node != self.first and node not in self.leaving]
-        return self._is_single and self._me.node == min(others, default=None)
-
-    @property
-    def _is_single(self) -> bool:
-        """Whether a single keeper has all keys, and is present."""
-        return [keeper.node for keeper in self.layout.keepers] == [self.first] and not layouts.is_sharded(self.layout)
-
-    @property
     def staying(self) -> set[NodeId]:
         """The present keepers that can take over the keys."""
         return {node for node, keeper in self.alive.items() if keeper is None or keeper.voter} - self.leaving
@@ -189,7 +172,7 @@ class Coordinator:
                 if number == self.layout.number:
                     self._is_settled = self._needs_review = True
             case AskTogether():
-                pass  # The keys are already together.
+                pass  # No living keeper has a part of the keys.
 
     def flush(self, now: float) -> None:
         """Perform everything that is due."""
@@ -212,7 +195,7 @@ class Coordinator:
         if self._awaited:
             awaited = {node: min(until, now + _LOST_S) for node, until in self._awaited.items()}
             self._awaited = {node: until for node, until in awaited.items() if now < until and node not in self.alive}
-        if not self._needs_review or not self._proposes or not self.layout.number:
+        if not self._needs_review or self.first != self._me.node or not self.layout.number:
             return
         if now < self._began_at + STARTUP_S and any(each.node not in self.alive for each in self.layout.keepers):
             return
@@ -255,13 +238,8 @@ class Coordinator:
         self.update_alive(list(self.alive))
 
     def _request_membership(self) -> None:
-        is_leaving = self._me.node in self.leaving
-        if layouts.is_sharded(self.layout):
-            self._send(self.first, AskTogether())
-        elif self._is_single and not is_leaving:
-            self._needs_review = True
-        elif self.layout.number:
-            self._broadcast(AskToKeep(self._me, is_leaving))
+        if self.layout.number:
+            self._broadcast(AskToKeep(self._me, self._me.node in self.leaving))
         else:
             others = [node for node in self.alive if node != self._me.node]
             for node in others:

@@ -12,7 +12,7 @@ from meshflow.ids import NodeId
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.cluster.coordinator import STARTUP_S, Coordinator, Voter
 from meshflow.keyspace.cluster.forwarder import Forwarder
-from meshflow.keyspace.cluster.layouts import holders, is_sharded
+from meshflow.keyspace.cluster.layouts import holders
 from meshflow.keyspace.cluster.outbox import Outbox
 from meshflow.keyspace.cluster.replica import Replica
 from meshflow.keyspace.cluster.sessions import Sessions
@@ -157,12 +157,6 @@ class ClusterMember:
         """Run no more requests here, so that the last save has every answered write."""
         self.replica.freeze()
         self._update_direct()
-
-    @property
-    def is_stranded(self) -> bool:
-        """Whether keepers of commit 0cdfa20 have given this one a part of the keys, which it cannot use. This process
-        must be replaced by a new one. The other keepers keep the keys in the meantime."""
-        return self.coordinator.is_member and is_sharded(self._layout)
 
     def _check_majority(self) -> None:
         # A guest has no keys that could be outdated, so its clients wait, as they do for the store.

@@ -1,4 +1,4 @@
-"""Keepers of commit 0cdfa20 and before spread the keys over several leaders. Others come to them all the same."""
+"""Keepers of commit 0cdfa20 have spread the keys over several leaders. Their layout may still be on the disk."""
 
 import random
 from typing import Any
@@ -6,9 +6,6 @@ from typing import Any
 from meshflow.ids import NodeId
 from meshflow.keyspace.cluster.coordinator import STARTUP_S, Coordinator
 from meshflow.protocol.keyspace_messages import (
-    AskAccept,
-    AskTogether,
-    AskToKeep,
     AskVote,
     Decided,
     Keeper,
@@ -40,36 +37,6 @@ class Newcomer:
         self.said.clear()
         self.council.flush(now)
         return [(node, message) for node, message in self.said if isinstance(message, kinds)]
-
-
-def test_new_keeper_has_sharded_keys_consolidated_before_joining() -> None:
-    """A keeper that took part before would be given some of the shards."""
-    newcomer = Newcomer(SPREAD)
-    assert newcomer.says(10.0, AskTogether, AskToKeep, AskVote) == [(OLD[0].node, AskTogether())]
-
-    together = Layout(6, OLD, (ShardHolders(6, (OLD[1].node,)),))
-    newcomer.council.handle(OLD[0].node, Decided(together))
-    assert newcomer.says(11.0, AskTogether, AskToKeep, AskVote) == [
-        (node, AskToKeep(newcomer.me)) for node in (*(keeper.node for keeper in OLD), newcomer.me.node)
-    ]
-
-
-def test_new_keeper_proposes_itself_when_joining_single_old_keeper() -> None:
-    """When asked, that one would spread the keys before it took in anybody."""
-    lone = Layout(6, OLD[:1], (ShardHolders(3, (OLD[0].node,)),))
-    newcomer = Newcomer(lone)
-    asks = newcomer.says(10.0, AskToKeep, AskVote)
-    assert [(node, type(message)) for node, message in asks] == [(OLD[0].node, AskVote), (newcomer.me.node, AskVote)]
-
-    host = Host("host0")
-    host.learn(lone)
-    answer = host.vote(asks[0][1])
-    newcomer.said.clear()
-    assert answer is not None
-    newcomer.council.handle(OLD[0].node, answer)  # type: ignore[arg-type]
-    accept = newcomer.said[0][1]
-    assert isinstance(accept, AskAccept)
-    assert (accept.layout.keepers, accept.layout.shards) == ((OLD[0], newcomer.me), lone.shards)
 
 
 def test_new_keeper_starts_ballot_once_all_old_keepers_are_gone() -> None:
