@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from meshflow.errors import StoreUnavailable
+from meshflow.system.process_tree import tree_of
 from meshflow.testing.chaos.faults import apply, impossible
-from meshflow.testing.chaos.hosts import Host, descendants, state_of
+from meshflow.testing.chaos.hosts import Host, state_of
 from meshflow.testing.chaos.schedule import CELLS, Fault
+from meshflow.testing.lab import hosts
 from tests.system.real_mesh import eventually
 
 PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'print(flush=True); input()'])"
@@ -25,8 +27,8 @@ STOPPED_OR_GONE = ("T", "")
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
     """A host whose node is a process that has started another, and does nothing."""
-    made = Host("only", (), 1, tmp_path, tmp_path / "log", "127.0.0.1:1", is_namespace=False)
-    made.node = subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    made = Host(hosts.Host("only", "127.0.0.1", tmp_path, None, None), (), 1, 1, tmp_path)
+    made.process = subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     yield made
     made.signal_all(signal.SIGKILL)
     made.kill()
@@ -42,10 +44,10 @@ def until(event: int, host: Host) -> None:
 
 
 def test_pause_fault_stops_node_and_its_children(host: Host) -> None:
-    assert host.node is not None
-    assert host.node.stdout is not None
-    host.node.stdout.readline()
-    (child,) = descendants(host.pid)
+    assert host.process is not None
+    assert host.process.stdout is not None
+    host.process.stdout.readline()
+    _, child = tree_of(host.pid)
     injury = apply(Fault.PAUSE, [host], 0, probe)
     until(os.WSTOPPED, host)
     # Nobody is told of the states of another's child.

@@ -6,14 +6,18 @@ Their order is `seq`, the position in the log, and within an entry the order of 
 
 import json
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 
+from meshflow.protocol.structs import Struct
 from meshflow.testing.chaos.plans import Plan
 
 
-@dataclass(frozen=True, slots=True)
-class Submitted:
+class Event(Struct):
+    """One line of a history."""
+
+
+class Submitted(Event):
     """A client was told to submit a run. `mark` is the number of the run until it has an id."""
 
     at: float
@@ -23,8 +27,7 @@ class Submitted:
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(Event):
     """`submit` returned an id. From here on, the run is promised."""
 
     at: float
@@ -32,8 +35,7 @@ class Accepted:
     run: str
 
 
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(Event):
     """`submit` failed, or its process died before it returned an id. The run may exist."""
 
     at: float
@@ -41,16 +43,14 @@ class Refused:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(Event):
     """The store has a run with this mark."""
 
     mark: int
     run: str
 
 
-@dataclass(frozen=True, slots=True)
-class Claimed:
+class Claimed(Event):
     """The log contains a claim: from here on, the node with this name manages the run. `run` may be a dag run, here and
     below."""
 
@@ -60,8 +60,7 @@ class Claimed:
     node: str
 
 
-@dataclass(frozen=True, slots=True)
-class LoggedStart:
+class LoggedStart(Event):
     """The log contains the start of an attempt. `task` begins with its dag run: `main:1/total`."""
 
     run: str
@@ -70,8 +69,7 @@ class LoggedStart:
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
-class LoggedEnd:
+class LoggedEnd(Event):
     """The log contains the end of an attempt or of the task."""
 
     run: str
@@ -85,8 +83,7 @@ class LoggedEnd:
     """The name of the node that had the attempt; empty: no node had it."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoggedRunEnd:
+class LoggedRunEnd(Event):
     """The log contains the end of the run."""
 
     run: str
@@ -94,8 +91,7 @@ class LoggedRunEnd:
     state: str
 
 
-@dataclass(frozen=True, slots=True)
-class Started:
+class Started(Event):
     """A task has started, according to its own note."""
 
     at: float
@@ -108,8 +104,7 @@ class Started:
     """The time for which it now works without the mesh."""
 
 
-@dataclass(frozen=True, slots=True)
-class Completed:
+class Completed(Event):
     """A task has completed its work, according to its own note."""
 
     at: float
@@ -119,8 +114,7 @@ class Completed:
     node: str
 
 
-@dataclass(frozen=True, slots=True)
-class Written:
+class Written(Event):
     """The store has answered that a task's value is appended, according to the task's own note."""
 
     at: float
@@ -130,8 +124,7 @@ class Written:
     node: str
 
 
-@dataclass(frozen=True, slots=True)
-class Stored:
+class Stored(Event):
     """The values that the tasks of a run have appended were read from the store. The read began at `at`."""
 
     at: float
@@ -139,16 +132,14 @@ class Stored:
     values: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Ended:
+class Ended(Event):
     """The store shows the end of a run for the first time. It is watched only on three hosts."""
 
     at: float
     run: str
 
 
-@dataclass(frozen=True, slots=True)
-class Observed:
+class Observed(Event):
     """The state of a run was read."""
 
     at: float
@@ -164,8 +155,7 @@ class Observed:
     """The time from the submission to the end of the run; if it has not ended, until now."""
 
 
-@dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(Event):
     """A fault was applied to these nodes."""
 
     at: float
@@ -177,8 +167,7 @@ class Applied:
     """Whether their hosts half work, and the others must not suffer from it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Proved:
+class Proved(Event):
     """The evidence that the fault was present, or that it was not."""
 
     at: float
@@ -187,8 +176,7 @@ class Proved:
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class Reported:
+class Reported(Event):
     """During a fault, `meshflow status` has named its host, or not."""
 
     at: float
@@ -197,16 +185,14 @@ class Reported:
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class Healed:
+class Healed(Event):
     """The fault has ended."""
 
     at: float
     round: int
 
 
-@dataclass(frozen=True, slots=True)
-class Repaired:
+class Repaired(Event):
     """After a fault, each host takes part again, with its replica if it has one; or the wait for this was given up."""
 
     at: float
@@ -214,8 +200,7 @@ class Repaired:
     is_whole: bool
 
 
-@dataclass(frozen=True, slots=True)
-class BrokenOff:
+class BrokenOff(Event):
     """The experiment could not continue. This says nothing about the mesh."""
 
     at: float
@@ -225,29 +210,6 @@ class BrokenOff:
     unread: tuple[str, ...]
     """Runs of earlier rounds whose logs were not read."""
 
-
-Event = (
-    Submitted
-    | Accepted
-    | Refused
-    | Found
-    | Claimed
-    | LoggedStart
-    | LoggedEnd
-    | LoggedRunEnd
-    | Started
-    | Completed
-    | Written
-    | Stored
-    | Ended
-    | Observed
-    | Applied
-    | Proved
-    | Reported
-    | Healed
-    | Repaired
-    | BrokenOff
-)
 
 _KINDS: dict[str, type[Event]] = {
     "submit": Submitted,
@@ -292,8 +254,7 @@ def from_line(line: str) -> Event:
         orders = {name: {task: tuple(others) for task, others in plan[name].items()} for name in ("after", "joins")}
         content["plan"] = Plan(plan["answer"], orders["after"], orders["joins"], tuple(plan["once"]))
     content |= {name: tuple(value) for name, value in content.items() if isinstance(value, list)}
-    event: Event = kind(**content)
-    return event
+    return kind(**content)
 
 
 def write(path: Path, events: Iterable[Event]) -> None:

@@ -4,21 +4,19 @@ In a sandbox, every host has namespaces and a small disk of its own, and the exp
 one, a host is a set of folders. Signals are sent only to processes that were started here, by their ids.
 """
 
-import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from meshflow.system.process_tree import send_signal, tree_of
 from meshflow.testing.chaos.steps import FOLDER_VARIABLE
 from meshflow.testing.lab import hosts
-from meshflow.testing.lab.hosts import BRIDGE, INTERFACE, SWITCH, Lab
+from meshflow.testing.lab.hosts import Lab
 from meshflow.testing.lab.nodes import PORT, LabMesh, Node, free_port
-from meshflow.testing.lab.spaces import LabFailed, run
-
-__all__ = ["BRIDGE", "INTERFACE", "SWITCH", "ChaosFailed", "Host", "Hosts", "free_port", "run"]
+from meshflow.testing.lab.spaces import LabFailed
 
 DISK_BYTES = 400 * 1024**2
 """More than all runs of a round need, and small enough to be filled quickly."""
@@ -33,40 +31,13 @@ ChaosFailed = LabFailed
 
 
 class Host(Node):
-    """The node of a host. Without `host`, this is only `folder`."""
+    """The node of a host."""
 
-    def __init__(
-        self,
-        name: str,
-        queues: tuple[str, ...],
-        slots: int,
-        folder: Path,
-        log: Path,
-        address: str,
-        is_namespace: bool,
-        joins: Sequence[Node] = (),
-        environment: Mapping[str, str] | None = None,
-        node: "subprocess.Popen[bytes] | None" = None,
-        *,
-        host: hosts.Host | None = None,
-    ) -> None:
-        ip, _, port = address.partition(":")
-        options = ("--queues", ",".join(queues), "--slots", str(slots))
-        super().__init__(host or hosts.Host(name, ip, folder, None, None), name, int(port), options, log.parent)
-        self.queues, self.slots, self.folder, self.log, self.is_namespace = queues, slots, folder, log, is_namespace
-        self.prefix, self.cable, self.environment = self.host.prefix, self.host.cable, self.host.environment
-        self.environment.update(environment or {})
-        self.joins, self.process = joins, node
-        self._saved_log = log
-
-    @property
-    def node(self) -> "subprocess.Popen[bytes] | None":
-        """Another name of `process`."""
-        return self.process
-
-    @node.setter
-    def node(self, process: "subprocess.Popen[bytes]") -> None:
-        self.process = process
+    def __init__(self, host: hosts.Host, queues: tuple[str, ...], slots: int, port: int, log_folder: Path) -> None:
+        super().__init__(host, host.name, port, ("--queues", ",".join(queues), "--slots", str(slots)), log_folder)
+        self.queues, self.folder = queues, host.folder
+        self.prefix, self.cable, self.environment = host.prefix, host.cable, host.environment
+        self._saved_log = self.log
 
     @property
     def ip(self) -> str:
@@ -85,10 +56,9 @@ class Host(Node):
 
     def signal_all(self, number: signal.Signals) -> list[int]:
         """Send a signal to the node and all its descendants. Returns their ids."""
-        pids = [self.pid, *descendants(self.pid)]
+        pids = tree_of(self.pid)
         for pid in pids:
-            with suppress(ProcessLookupError):  # A task process may end at any time
-                os.kill(pid, number)
+            send_signal(pid, number)
         return pids
 
     def command(self, *arguments: str) -> None:
@@ -138,19 +108,6 @@ class Host(Node):
                 file.write(text)
 
 
-def descendants(pid: int) -> list[int]:
-    """All descendants of a process."""
-    parents: dict[int, list[int]] = {}
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            fields = path.read_text("ascii", "replace").rpartition(")")[2].split()
-            parents.setdefault(int(fields[1]), []).append(int(path.parent.name))
-    found = [pid]
-    for each in found:  # The list grows during the loop.
-        found += parents.get(each, [])
-    return found[1:]
-
-
 def state_of(pid: int) -> str:
     """The letter of a process's state in /proc (`T`: stopped); empty: there is no such process."""
     try:
@@ -198,8 +155,7 @@ class Hosts:
             "MESHFLOW_KEY_FILE": str(self.key_file),
             FOLDER_VARIABLE: str(folder),
         }
-        address = f"{host.ip}:{PORT if self.in_sandbox else free_port()}"
-        made = Host(name, queues, slots, host.folder, folder / f"{name}.log", address, self.in_sandbox, host=host)
+        made = Host(host, queues, slots, PORT if self.in_sandbox else free_port(), folder)
         if self._has_real_disks:
             made.log = host.folder / "node.log"
         return made

@@ -15,12 +15,16 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from meshflow.errors import StoreUnavailable
-from meshflow.models import DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
+from meshflow.models import DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
 
 FOLDER_VARIABLE = "MESHFLOW_CHAOS_FOLDER"
 """The environment variable with the folder of the notes."""
 
 NOTES = "tasks.jsonl"
+
+PARAMETERS = Parameters(
+    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
+)
 
 _SHORT_S, _LONG_S = (0.02, 0.4), (1.0, 4.0)
 """The durations of tasks. Most are short, so that there are many events. Some are longer than the time in which a

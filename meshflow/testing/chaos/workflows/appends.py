@@ -1,13 +1,11 @@
 """A chain of tasks that add lines to a file."""
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import LINK_COUNT
-from meshflow.testing.chaos.steps import answer, append, folder, noted, seed_of
+from meshflow.testing.chaos.steps import PARAMETERS, answer, append, folder, noted, seed_of
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 
 def link(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:

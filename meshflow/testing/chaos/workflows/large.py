@@ -2,14 +2,12 @@
 
 import hashlib
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import large_content
-from meshflow.testing.chaos.steps import answer, noted, seed_of
+from meshflow.testing.chaos.steps import PARAMETERS, answer, noted, seed_of
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 
 def make(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:

@@ -1,12 +1,10 @@
 """A task that may run at most once, between two that may run again."""
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
-from meshflow.testing.chaos.steps import answer, noted, seed_of
+from meshflow.testing.chaos.steps import PARAMETERS, answer, noted, seed_of
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 
 def begin(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:

@@ -4,14 +4,12 @@ import os
 import tempfile
 from pathlib import Path
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import DATA_FILE, READER_COUNT
-from meshflow.testing.chaos.steps import answer, noted, seed_of
+from meshflow.testing.chaos.steps import PARAMETERS, answer, noted, seed_of
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 _WORK_S = 0.5
 

@@ -1,13 +1,11 @@
 """A task that fails at first."""
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import FAILURE_COUNT
-from meshflow.testing.chaos.steps import answer, noted, seed_of, starts
+from meshflow.testing.chaos.steps import PARAMETERS, answer, noted, seed_of, starts
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 
 def shaky(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:

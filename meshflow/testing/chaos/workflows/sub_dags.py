@@ -1,13 +1,11 @@
 """Sub-dags, and a task that waits for them."""
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import SUB_DAG_COUNT
-from meshflow.testing.chaos.steps import answer, noted, seed_of, with_retries
+from meshflow.testing.chaos.steps import PARAMETERS, answer, noted, seed_of, with_retries
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 
 def ask(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:

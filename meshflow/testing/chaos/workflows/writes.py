@@ -3,14 +3,12 @@
 import os
 import time
 
-from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
+from meshflow.models import Dag, DataStoreDocument, MultiTaskData, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import WRITER_COUNT, WRITTEN
-from meshflow.testing.chaos.steps import note_write, noted
+from meshflow.testing.chaos.steps import PARAMETERS, note_write, noted
 
-parameters = Parameters(
-    [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
-)
+parameters = PARAMETERS
 
 _WRITE_COUNT = 5
 _PAUSE_S = 0.05
