@@ -97,10 +97,10 @@ def check_quiet(cluster: Cluster, within_s: float = 30.0) -> None:
     Raises:
         Violation: a node is still busy after `within_s`.
     """
-    quiet_s, end, sent = 0, cluster.now + within_s, _sent_about_runs(cluster)
+    quiet_s, end, sent = 0, cluster.now + within_s, sent_about_runs(cluster)
     while quiet_s < 2:
         cluster.run(1.0)
-        before, sent = sent, _sent_about_runs(cluster)
+        before, sent = sent, sent_about_runs(cluster)
         busy = _busy(cluster)
         quiet_s = 0 if busy or sent != before else quiet_s + 1
         text = f"{within_s} s after all runs have ended the nodes send {dict(sent - before)}, and "
@@ -118,14 +118,9 @@ def check_shelves(cluster: Cluster, within_s: float = 150.0) -> None:
     require(not left, f"{within_s} s after all runs have ended nodes have large values: {left}")
 
 
-def _sent_about_runs(cluster: Cluster) -> Counter[str]:
+def sent_about_runs(cluster: Cluster) -> Counter[str]:
     """The number of sent messages of each kind, without those about membership."""
-    return Counter({kind: count for kind, count in cluster.world.sent.items() if not is_about_membership(kind)})
-
-
-def is_about_membership(kind: str) -> bool:
-    """Whether messages of this class are only about membership."""
-    return kind in _MEMBERSHIP
+    return Counter({kind: count for kind, count in cluster.world.sent.items() if kind not in _MEMBERSHIP})
 
 
 def _busy(cluster: Cluster) -> str:

@@ -13,7 +13,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.requests import GetBlob
-from meshflow.testing.sim.checks import is_about_membership
+from meshflow.testing.sim.checks import sent_about_runs
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.world import Execution
 
@@ -29,7 +29,7 @@ class Wait:
 
 def messages_about_runs(cluster: Cluster) -> int:
     """The number of all sent messages that are not about membership."""
-    return sum(count for kind, count in cluster.world.sent.items() if not is_about_membership(kind))
+    return sent_about_runs(cluster).total()
 
 
 def executed_between(cluster: Cluster, start: float, end: float) -> Counter[RunId]:

@@ -17,7 +17,6 @@ import random
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import MembershipSettings
@@ -39,14 +38,8 @@ _DIGEST_BYTES = 9
 
 _TICK, _DELIVER, _HINT, _WAKE = range(4)
 
-
-class MakeMembership(Protocol):
-    """Creates the machine of one node; tests pass broken ones."""
-
-    def __call__(
-        self, me: Member, settings: MembershipSettings, rng: random.Random, known: Iterable[Member]
-    ) -> Membership:
-        """A machine for `me` that knows the members `known`."""
+MakeMembership = Callable[[Member, MembershipSettings, random.Random, Iterable[Member]], Membership]
+"""Creates the machine of one node, which knows the given members; tests pass broken ones."""
 
 
 @dataclass(frozen=True, slots=True)

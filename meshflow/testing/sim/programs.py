@@ -6,7 +6,7 @@ The result of a program depends only on its name and its inputs, so a checker ca
 import hashlib
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import TypedDict
 
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
@@ -58,36 +58,17 @@ class Program:
 
     def encode(self) -> bytes:
         """The program in place of pickled code."""
-        limit = None if self.limit is None else list(self.limit)
-        return json.dumps(
-            [
-                self.duration_s,
-                [list(signal) for signal in self.signals],
-                self.state.value,
-                limit,
-                self.failures,
-                self.rows,
-                self.is_large,
-                self.has_large_rows,
-                *([self.peak_bytes] if self.peak_bytes else []),
-            ]
-        ).encode()
+        values = [getattr(self, each.name) for each in fields(self)]
+        if not self.peak_bytes:
+            values.pop()  # So the digests of seeds do not depend on a field that they do not use.
+        return json.dumps(values, default=lambda state: state.value).encode()
 
     @staticmethod
     def decode(code: bytes) -> "Program":
         """The program in `code`."""
-        duration_s, signals, state, limit, failures, rows, is_large, has_large_rows, *peak = json.loads(code)
-        return Program(
-            duration_s,
-            tuple((action, argument) for action, argument in signals),
-            State(state),
-            None if limit is None else tuple(limit),
-            failures,
-            rows,
-            is_large,
-            has_large_rows,
-            *peak,
-        )
+        duration_s, signals, state, limit, *rest = json.loads(code)
+        pairs = tuple((action, argument) for action, argument in signals)
+        return Program(duration_s, pairs, State(state), None if limit is None else tuple(limit), *rest)
 
     def of(self, *, is_split: bool) -> "Program":
         """The program of the part that splits a list (`is_split`), or of an instance. Splitting takes as long as an
@@ -132,8 +113,8 @@ def define(
         code = program.encode()
         digest = _digest(code)
         payloads[digest] = code
-        fields: Options = {"queue": "task", **(options or {}).get(task, {})}
-        specs.append(TaskSpec(name=task, payload=digest, **fields))
+        given: Options = {"queue": "task", **(options or {}).get(task, {})}
+        specs.append(TaskSpec(name=task, payload=digest, **given))
     joined = tuple(Edge(names.index(parent), names.index(child)) for parent, child in edges)
     return DagDefinition(DagSpec(name, autostart, queue, tuple(specs), joined), payloads)
 

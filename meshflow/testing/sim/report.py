@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.events import JobRequeued, ResultDiscarded, RunClaimed
 from meshflow.protocol.records import DagStarted, State
-from meshflow.testing.sim.checks import is_about_membership, log_of
+from meshflow.testing.sim.checks import log_of, sent_about_runs
 from meshflow.testing.sim.cluster import WALL_OFFSET_S, Cluster
 from meshflow.testing.sim.scenario import Simulation
 
@@ -56,7 +56,7 @@ def _counts(cluster: Cluster) -> Iterator[tuple[str, int]]:
     yield "stale results were discarded", sum(isinstance(event, ResultDiscarded) for event in events)
     yield "runs were taken over", sum(isinstance(event, RunClaimed) and event.is_takeover for event in events)
     yield "appends of stale owners were refused", cluster.refused_append_count()
-    about_runs = sum(count for kind, count in world.sent.items() if not is_about_membership(kind))
+    about_runs = sent_about_runs(cluster).total()
     yield "messages about runs", about_runs
     yield "messages about membership", sum(world.sent.values()) - about_runs
     yield "messages were lost", world.network.lost_count

@@ -7,7 +7,6 @@ import random
 from dataclasses import dataclass, fields
 from functools import partial
 
-from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
 from meshflow.testing.sim.broken_host import FAULTS, BrokenHost
@@ -104,12 +103,8 @@ class Simulation:
     def _retry(self) -> None:
         """Retry each run that did not complete, at random times during further faults."""
         cluster = self.cluster
-
-        def retry(run: RunId) -> None:
-            cluster.retry(run)
-
         for run in [run for run in cluster.accepted if cluster.record(run).state is not State.COMPLETED]:
-            cluster.world.clock.after(self._rng.uniform(0.0, self.faults.profile.seconds), partial(retry, run))
+            cluster.world.clock.after(self._rng.uniform(0.0, self.faults.profile.seconds), partial(cluster.retry, run))
         self.faults = Faults(cluster, self.faults.profile, self._rng)
         self.faults.run()
 

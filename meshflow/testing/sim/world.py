@@ -145,10 +145,10 @@ class Clock:
         self.now = 0.0
         """The seconds since the beginning."""
         self.step_count = 0
-        self._heap: list[tuple[float, int, Callable[[], None]]] = []
+        self._heap: list[tuple[float, int, Callable[[], object]]] = []
         self._count = 0
 
-    def after(self, seconds: float, action: Callable[[], None]) -> None:
+    def after(self, seconds: float, action: Callable[[], object]) -> None:
         """Call `action` after this number of seconds."""
         self._count += 1
         heapq.heappush(self._heap, (self.now + seconds, self._count, action))
