@@ -132,7 +132,11 @@ _ROOMS = (
         "council:coordinator endings:member follower:replica following:replica front:forwarder fronting:forwarder "
         "holdings:replica leading:leader outgoing:outbox spans:slots",
     ),
-    ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
+    (
+        "keyspace.commands",
+        "keyspace.commands",
+        "dumping:dump monitor:server observing:server scanning:scan sorting:sort",
+    ),
     ("models", "fingerprints", "description:digest"),
     ("models", "interpreter", "byte_code circumstances:process_environment when_imported:import_hooks"),
     ("models", "models", "alike:task_series indices:utils typed_texts:conversion"),

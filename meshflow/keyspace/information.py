@@ -20,12 +20,6 @@ def information(engine: "Engine", sections: Iterable[str]) -> bytes:
     ).encode()
 
 
-def _counts(engine: "Engine") -> Iterable[tuple[int, int]]:
-    """The number of keys, and of keys that can expire, in each database."""
-    for database in engine.space.databases:
-        yield len(database.values), len(database.expires_at_ms)
-
-
 def _human(size_bytes: int) -> str:
     """A size in the readable form of Redis."""
     power = min(3, max(0, size_bytes.bit_length() - 1) // 10)
@@ -93,8 +87,8 @@ def _section(engine: "Engine", name: str) -> dict[str, object]:
             return {"cluster_enabled": 0}
         case "keyspace":
             return {
-                f"db{index}": f"keys={keys},expires={expiring},avg_ttl=0"
-                for index, (keys, expiring) in enumerate(_counts(engine))
-                if keys
+                f"db{each.index}": f"keys={len(each.values)},expires={len(each.expires_at_ms)},avg_ttl=0"
+                for each in space.databases
+                if each.values
             }
     return {}

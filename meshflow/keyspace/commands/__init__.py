@@ -13,7 +13,6 @@ from meshflow.keyspace.commands import hyperloglog as hyperloglog
 from meshflow.keyspace.commands import keys as keys
 from meshflow.keyspace.commands import lcs as lcs
 from meshflow.keyspace.commands import lists as lists
-from meshflow.keyspace.commands import monitor as monitor
 from meshflow.keyspace.commands import pubsub as pubsub
 from meshflow.keyspace.commands import score_sets as score_sets
 from meshflow.keyspace.commands import scripts as scripts

@@ -106,3 +106,49 @@ def module_list(client: Client) -> Reply:
 @command("LOLWUT", "readonly fast", NO_KEYS)
 def lolwut(client: Client, *options: bytes) -> Reply:
     return Text(b"MeshFlow, which speaks like Redis ver. %b\n" % REDIS_VERSION)
+
+
+# --- watching the keyspace ---
+
+
+@command("MONITOR", "noscript", NO_KEYS)
+def monitor(client: Client) -> Reply:
+    client.engine.monitors[client] = None
+    return OK
+
+
+@command("SLOWLOG GET", "noscript", NO_KEYS)
+def slowlog_get(client: Client, count: bytes = b"10") -> Reply:
+    number = at_least(-1, integer(count), "ERR count should be greater than or equal to -1")
+    entries = list(client.engine.slow.entries)
+    return [
+        [each.number, each.at_ms // 1000, each.took_us, list(each.request), each.address.encode(), each.client_name]
+        for each in (entries if number == -1 else entries[:number])
+    ]
+
+
+@command("SLOWLOG LEN", "noscript", NO_KEYS)
+def slowlog_len(client: Client) -> Reply:
+    return len(client.engine.slow.entries)
+
+
+@command("SLOWLOG RESET", "noscript", NO_KEYS)
+def slowlog_reset(client: Client) -> Reply:
+    client.engine.slow.entries.clear()
+    return OK
+
+
+@command("LATENCY LATEST", "noscript", NO_KEYS)
+def latency_latest(client: Client) -> Reply:
+    """An empty answer: no events are recorded. In Redis, this is also off by default."""
+    return []
+
+
+@command("LATENCY HISTORY", "noscript", NO_KEYS)
+def latency_history(client: Client, event: bytes) -> Reply:
+    return []
+
+
+@command("LATENCY RESET", "noscript", NO_KEYS)
+def latency_reset(client: Client, *events: bytes) -> Reply:
+    return 0
