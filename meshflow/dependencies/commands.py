@@ -74,7 +74,7 @@ class _Program(NamedTuple):
 @lru_cache(maxsize=256)
 def _program(word: str, search_path: str, _second: int) -> _Program:
     """The program for a word. The instances of a step that start within a second share the search."""
-    shadows = []
+    shadows: list[str] = []
     for path in [word] if "/" in word else [f"{folder or '.'}/{word}" for folder in search_path.split(":")]:
         if os.access(path, os.X_OK) and is_file(path):
             if path[0] != "/":

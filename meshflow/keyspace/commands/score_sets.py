@@ -40,8 +40,8 @@ def union(sets: Sequence[Scores], aggregate: Aggregate) -> Scores:
 
 def intersection(sets: Sequence[Scores], aggregate: Aggregate) -> Scores:
     """The members that all sets have in common."""
-    common = [member for member in min(sets, key=len) if all(member in scores for scores in sets)]
-    return {member: score for member, score in union(sets, aggregate).items() if member in set(common)}
+    common = {member for member in min(sets, key=len) if all(member in scores for scores in sets)}
+    return {member: score for member, score in union(sets, aggregate).items() if member in common}
 
 
 def difference(sets: Sequence[Scores], aggregate: Aggregate) -> Scores:
