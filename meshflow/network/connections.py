@@ -33,7 +33,7 @@ from meshflow.network.problems import (
     WrongKey,
 )
 from meshflow.network.routes import routing_id
-from meshflow.network.sockets import Context
+from meshflow.network.sockets import Context, event_of
 from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.structs import Struct, field
 
@@ -285,44 +285,36 @@ class Connections:
             return None
         connection = self._open[target] = _Connection(target, dealers, time.monotonic())
         for dealer in dealers:
-            self._wakeups.add(dealer.socket, partial(self._drain, connection, dealer))
-            self._wakeups.add(dealer.monitor.socket, partial(self._drain_monitor, connection, dealer))
+            self._wakeups.add(dealer.socket, partial(self._on_message, connection, dealer))
+            self._wakeups.add(dealer.monitor.socket, partial(self._on_event, connection, dealer))
         return connection
 
-    def _drain(self, connection: _Connection, dealer: Dealer, limit: int) -> int:
-        for done in range(limit):
-            try:
-                frames = dealer.socket.recv_multipart(zmq.NOBLOCK)
-            except zmq.Again:
-                return done
-            connection.unused_sweeps = 0
-            if not dealer.take_greeting(frames):
-                self._on_frames(frames)
-            elif dealer.is_usable:
-                connection.is_down = False
-                self._unsettled[connection.target] = None
-        return limit
+    def _on_message(self, connection: _Connection, dealer: Dealer, frames: list[bytes]) -> None:
+        connection.unused_sweeps = 0
+        if not dealer.take_greeting(frames):
+            self._on_frames(frames)
+        elif dealer.is_usable:
+            connection.is_down = False
+            self._unsettled[connection.target] = None
 
-    def _drain_monitor(self, connection: _Connection, dealer: Dealer, limit: int) -> int:
-        for done in range(limit):
-            event = dealer.monitor.read()
-            if event is None:
-                return done
-            was_usable = dealer.is_usable
-            problem = dealer.feed(*event)
-            if dealer.must_greet:
-                self._wakeups.touch(dealer.socket)
-            if problem is not None:
-                self._report(connection, dealer, problem)
-            elif dealer.is_usable:
-                connection.has_no_listener = False
-                connection.is_down = False
-            if was_usable and not dealer.is_usable:
-                connection.has_broken = self._has_broken_any = True
-            has_choice = len(self._keys) > 1 or not connection.is_settled or connection.target.peer in self._further
-            if dealer.is_usable != was_usable and has_choice:
-                self._unsettled[connection.target] = None
-        return limit
+    def _on_event(self, connection: _Connection, dealer: Dealer, frames: list[bytes]) -> None:
+        event = event_of(frames)
+        if event is None:
+            return
+        was_usable = dealer.is_usable
+        problem = dealer.feed(*event)
+        if dealer.must_greet:
+            self._wakeups.touch(dealer.socket)
+        if problem is not None:
+            self._report(connection, dealer, problem)
+        elif dealer.is_usable:
+            connection.has_no_listener = False
+            connection.is_down = False
+        if was_usable and not dealer.is_usable:
+            connection.has_broken = self._has_broken_any = True
+        has_choice = len(self._keys) > 1 or not connection.is_settled or connection.target.peer in self._further
+        if dealer.is_usable != was_usable and has_choice:
+            self._unsettled[connection.target] = None
 
     def _report(self, connection: _Connection, dealer: Dealer, problem: Unreachable) -> None:
         address, peer = connection.target.address, connection.target.peer

@@ -91,17 +91,11 @@ class ZapHandler:
         """Accept connections with this key, and no longer with the previous one. Open connections are not affected."""
         self._accepted = key_bytes(public)
 
-    def drain(self, limit: int) -> int:
-        """Answer up to `limit` requests. Returns the number of answered ones."""
-        for done in range(limit):
-            try:
-                request = self.socket.recv_multipart(zmq.NOBLOCK)
-            except zmq.Again:
-                return done
-            self.socket.send_multipart(self._answer(request))
-        return limit
+    def answer(self, request: list[bytes]) -> None:
+        """Answer a request that `socket` has received."""
+        self.socket.send_multipart(self._verdict(request))
 
-    def _answer(self, request: list[bytes]) -> list[bytes]:
+    def _verdict(self, request: list[bytes]) -> list[bytes]:
         # Only ZeroMQ itself connects here, so the form of the request is always correct.
         version, number, _domain, _address, _routing_id, mechanism, *credentials = request
         assert version == _VERSION, version

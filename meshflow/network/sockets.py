@@ -12,6 +12,7 @@ import enum
 import operator
 import struct
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import reduce
 from itertools import count
 
@@ -127,6 +128,12 @@ class SocketEvent(enum.IntEnum):
 FAILED_HANDSHAKE = (SocketEvent.BROKEN_OFF, SocketEvent.NOT_UNDERSTOOD, SocketEvent.REFUSED)
 
 
+def event_of(frames: list[bytes]) -> tuple[SocketEvent, int] | None:
+    """The event in a message of a monitor, and its value; None: the monitor has stopped."""
+    event, value = _EVENT.unpack(frames[0])
+    return None if event == zmq.EVENT_MONITOR_STOPPED else (SocketEvent(event), value)
+
+
 class Monitor:
     """Watches one socket for certain events."""
 
@@ -148,13 +155,9 @@ class Monitor:
 
     def read(self) -> tuple[SocketEvent, int] | None:
         """The next event and its value; None if there is none at the moment."""
-        try:
-            while True:
-                event, value = _EVENT.unpack(self.socket.recv_multipart(zmq.NOBLOCK)[0])
-                if event != zmq.EVENT_MONITOR_STOPPED:
-                    return SocketEvent(event), value
-        except zmq.Again:
-            return None
+        with suppress(zmq.Again):
+            return event_of(self.socket.recv_multipart(zmq.NOBLOCK)) or self.read()
+        return None
 
     def close(self) -> None:
         """Stop watching. Must be called before the watched socket is closed."""

@@ -45,7 +45,7 @@ from meshflow.network.problems import (
     TooManyConnections,
 )
 from meshflow.network.routes import Routes, is_node_id
-from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, SocketEvent, open_context, open_router
+from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, SocketEvent, event_of, open_context, open_router
 from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
@@ -149,9 +149,9 @@ class Transport:
         )
         self._listener = Listener(self._context, self._router, at, self._settings)
         self._key = key
-        self._wakeups.add(self._listener.zap.socket, self._listener.zap.drain)
-        self._wakeups.add(self._router, self._drain_router)
-        self._wakeups.add(self._monitor.socket, self._drain_monitor)
+        self._wakeups.add(self._listener.zap.socket, self._listener.zap.answer)
+        self._wakeups.add(self._router, self._accept_routed)
+        self._wakeups.add(self._monitor.socket, self._on_event)
         self._listener.open(key)
 
     @property
@@ -244,16 +244,8 @@ class Transport:
         answer, peers with another key, and own messages that are too large. Each kind is returned once per peer."""
         return self._problems.drain()
 
-    def _drain_router(self, limit: int) -> int:
-        for done in range(limit):
-            try:
-                sender, *frames = self._router.recv_multipart(zmq.NOBLOCK)
-            except zmq.Again:
-                return done
-            self._accept_routed(sender, frames)
-        return limit
-
-    def _accept_routed(self, routing_id: bytes, frames: list[bytes]) -> None:
+    def _accept_routed(self, message: list[bytes]) -> None:
+        routing_id, *frames = message
         if frames[0] == GREETING and self._routes.is_for_me(routing_id):
             with suppress(zmq.ZMQError):  # The sender has chosen another connection. So this one is no route to it yet.
                 self._router.send_multipart([routing_id, self.me.encode("ascii"), GREETING], zmq.NOBLOCK)
@@ -289,27 +281,22 @@ class Transport:
             return problem if self._problems.note(sender, problem) else None
         return None
 
-    def _drain_monitor(self, limit: int) -> int:
-        for done in range(limit):
-            event = self._monitor.read()
-            if event is None:
-                return done
-            match event:
-                case (SocketEvent.ACCEPTED, descriptor):
-                    if self._listener.limiter.add(descriptor):
-                        self._problems.note(self.me, TooManyConnections(self._settings.max_connections))
-                case (SocketEvent.DISCONNECTED, descriptor):
-                    host = self._listener.limiter.remove(descriptor)
-                    self._has_lost_any = True
-                    # While keys change, all nodes try all of them.
-                    is_refusal = self._has_refused and not self._connections.has_several_keys
-                    if is_refusal and (host or not self._problems.contains(KeyRefused)):
-                        self._problems.note(host or "a host that is gone", KeyRefused())
-                    self._has_refused = False
-                case (kind, _):
-                    self.counts.refused += 1
-                    self._has_refused = kind is not SocketEvent.BROKEN_OFF  # This may be a check of the open port.
-        return limit
+    def _on_event(self, frames: list[bytes]) -> None:
+        match event_of(frames):
+            case (SocketEvent.ACCEPTED, descriptor):
+                if self._listener.limiter.add(descriptor):
+                    self._problems.note(self.me, TooManyConnections(self._settings.max_connections))
+            case (SocketEvent.DISCONNECTED, descriptor):
+                host = self._listener.limiter.remove(descriptor)
+                self._has_lost_any = True
+                # While keys change, all nodes try all of them.
+                is_refusal = self._has_refused and not self._connections.has_several_keys
+                if is_refusal and (host or not self._problems.contains(KeyRefused)):
+                    self._problems.note(host or "a host that is gone", KeyRefused())
+                self._has_refused = False
+            case (kind, _):
+                self.counts.refused += 1
+                self._has_refused = kind is not SocketEvent.BROKEN_OFF  # This may be a check of the open port.
 
     # --- sending ---
 

@@ -19,17 +19,16 @@ from meshflow.network.sockets import Socket
 
 _READABLE = int(zmq.POLLIN)  # Combining members of an enumeration takes longer.
 
-Drain = Callable[[int], int]
-"""Reads up to this number of messages from a socket, and returns the actual number. A smaller number means that no more
-messages are there. This function closes no sockets."""
+Handler = Callable[[list[bytes]], None]
+"""Gets the frames of one message. It closes no sockets."""
 
 
 class Wakeups:
-    """The sockets of one node, each with the function that drains it."""
+    """The sockets of one node, each with the handler of its messages."""
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
-        self._drains: dict[Socket, Drain] = {}
+        self._handlers: dict[Socket, Handler] = {}
         self._awake: dict[Socket, None] = {}
 
     def fileno(self) -> int:
@@ -38,15 +37,15 @@ class Wakeups:
         # epoll and kqueue have their own descriptor, which can be waited for.
         return self._selector.fileno()
 
-    def add(self, socket: Socket, drain: Drain) -> None:
+    def add(self, socket: Socket, handle: Handler) -> None:
         """Add a new socket."""
-        self._drains[socket] = drain
+        self._handlers[socket] = handle
         self._selector.register(_descriptor(socket), selectors.EVENT_READ, socket)
         self.touch(socket)
 
     def remove(self, socket: Socket) -> None:
         """Remove a socket. Must be called before it is closed."""
-        del self._drains[socket]
+        del self._handlers[socket]
         self._awake.pop(socket, None)
         self._selector.unregister(_descriptor(socket))
 
@@ -62,7 +61,7 @@ class Wakeups:
             if limit == 0:
                 return
             del self._awake[socket]
-            count = self._drains[socket](limit)
+            count = _drain(socket, self._handlers[socket], limit)
             if count == limit:
                 self._awake[socket] = None
             limit -= count
@@ -78,6 +77,17 @@ class Wakeups:
     def close(self) -> None:
         """Close the descriptor."""
         self._selector.close()
+
+
+def _drain(socket: Socket, handle: Handler, limit: int) -> int:
+    """Read up to `limit` messages, and return their number. A smaller one means that no more are there."""
+    for done in range(limit):
+        try:
+            frames = socket.recv_multipart(zmq.NOBLOCK)
+        except zmq.Again:
+            return done
+        handle(frames)
+    return limit
 
 
 def _descriptor(socket: Socket) -> int:

@@ -25,17 +25,7 @@ class Ends:
         writer.bind(f"inproc://{number}")
         reader.connect(f"inproc://{number}")
         self._opened += [writer, reader]
-
-        def drain(limit: int) -> int:
-            for done in range(limit):
-                try:
-                    reader.recv(zmq.NOBLOCK)
-                except zmq.Again:
-                    return done
-                self.drained.append(number)
-            return limit
-
-        self._wakeups.add(reader, drain)
+        self._wakeups.add(reader, lambda _: self.drained.append(number))
         return writer, reader
 
     def close(self) -> None:
