@@ -176,7 +176,7 @@ def _read_node_settings() -> str | None:
         os.dup2(nothing.fileno(), 0)
     if not data:
         return None
-    node_name, sys.path[:], environment, modules, prelude = json.loads(data)
+    node_name, sys.path[:], environment, prelude = json.loads(data)
     exec(prelude, {})  # It may have been started before its node had pinned the code.
     for name, text in environment.items():
         if text is None:
@@ -184,7 +184,6 @@ def _read_node_settings() -> str | None:
         else:
             os.environ[name] = text
     time.tzset()
-    preload.import_all(modules)
     return str(node_name)
 
 

@@ -19,7 +19,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, wraps
 from importlib.machinery import PathFinder
@@ -242,18 +242,6 @@ def _set(variables: Iterable[tuple[bytes, bytes | None]]) -> None:
         else:
             os.environb[name] = text
     time.tzset()
-
-
-def import_all(names: Sequence[str]) -> None:
-    """Import these modules into this process. If one cannot be used, its output says why."""
-    preloader = Preloader()
-    for name in names:
-        try:
-            reason = preloader.add(name)
-        except ImportRefused as refusal:
-            reason = str(refusal)
-        if reason:
-            print(f"node.preload: {name!r} is left out: {reason}", file=sys.stderr, flush=True)
 
 
 def abort() -> NoReturn:

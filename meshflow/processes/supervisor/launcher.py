@@ -95,9 +95,9 @@ class ServerProcess:
                 self.control.close()
                 raise
 
-    def configure(self, node_name: str, thread_count: int, preload: Sequence[str] = ()) -> None:
-        """Send the current environment for tasks. Afterwards, the fork server accepts orders. `thread_count` and
-        `preload`: see `Launcher`."""
+    def configure(self, node_name: str, thread_count: int) -> None:
+        """Send the current environment for tasks. Afterwards, the fork server accepts orders. `thread_count`: see
+        `Launcher`."""
         now = task_environment()
         if thread_count:
             now.setdefault(_THREADS, str(thread_count))
@@ -106,7 +106,7 @@ class ServerProcess:
         path = [os.path.abspath(entry) for entry in sys.path]
         assert self.process.stdin is not None
         with suppress(BrokenPipeError), self.process.stdin as stdin:  # If the other end is closed, `_read` will notice.
-            stdin.write(json.dumps([node_name, path, changed, preload, pinned_code.prelude]).encode())
+            stdin.write(json.dumps([node_name, path, changed, pinned_code.prelude]).encode())
 
     def close(self) -> None:
         """End the fork server, if it is still running. Must be called when it has no child processes."""
@@ -333,17 +333,10 @@ class Launcher(ServerLink):
     """The connection to the first fork server. It owns this process."""
 
     def __init__(
-        self,
-        node_name: str,
-        loop: "asyncio.AbstractEventLoop",
-        events: LauncherEvents,
-        umask: int = -1,
-        preload: Sequence[str] = (),
+        self, node_name: str, loop: "asyncio.AbstractEventLoop", events: LauncherEvents, umask: int = -1
     ) -> None:
-        """`umask` is the file mode mask of the task processes; -1: that of this process. The fork server imports the
-        modules in `preload`."""
+        """`umask` is the file mode mask of the task processes; -1: that of this process."""
         super().__init__(loop, events)
-        self._preload = preload
         self._node_name = node_name
         self._umask = umask
         self.thread_count = 0
@@ -368,7 +361,7 @@ class Launcher(ServerLink):
             self._server = _early.pop()
         else:
             self._server = ServerProcess(self._umask)
-        self._server.configure(self._node_name, self.thread_count, self._preload)
+        self._server.configure(self._node_name, self.thread_count)
         self._connect(self._server.control, is_ready=True)
 
     def _reap_server(self) -> str:
