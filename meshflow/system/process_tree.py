@@ -86,6 +86,15 @@ def unread_bytes(fileno: int) -> int:
     return int.from_bytes(count, sys.byteorder)
 
 
+def descriptors() -> dict[str, str]:
+    """What each descriptor of this process refers to."""
+    found = {}
+    for fileno in os.listdir("/proc/self/fd"):
+        with suppress(OSError):  # the descriptor of the folder itself
+            found[fileno] = os.readlink(f"/proc/self/fd/{fileno}")
+    return found
+
+
 def has_children() -> bool:
     """Whether this process has any living children, including adopted ones. Children that have ended are reaped. The
     resource tracker of `multiprocessing` does not count, because it ends with this process, after its own cleanup."""

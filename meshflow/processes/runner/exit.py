@@ -54,14 +54,8 @@ def is_installed(module: str) -> bool:
 
 def _has_open_files() -> bool:
     """Whether there is an open file that may have unwritten data, or a lock that blocks other processes."""
-    socket_count = 0
     try:
-        for fileno in os.listdir("/proc/self/fd"):
-            with suppress(FileNotFoundError):  # the descriptor of the folder itself
-                kind = os.readlink(f"/proc/self/fd/{fileno}")
-                socket_count += kind.startswith("socket:")
-                if not kind.startswith(("socket:", *_HARMLESS)):
-                    return True
-    except OSError:  # This is not Linux.
+        kinds = [kind for kind in process_tree.descriptors().values() if not kind.startswith(_HARMLESS)]
+    except OSError:  # No descriptor is left for the list.
         return True
-    return socket_count > _SOCKETS
+    return len(kinds) > _SOCKETS or not all(kind.startswith("socket:") for kind in kinds)

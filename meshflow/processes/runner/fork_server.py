@@ -25,7 +25,6 @@ Invariants:
 """
 
 import _signal  # type: ignore[import-not-found]
-import array
 import errno
 import faulthandler
 import gc
@@ -129,11 +128,7 @@ def _read_imports(fileno: int) -> Imports:
 
 def _enter(interpreter: Interpreter, node_name: str, setup: ServerSetup) -> None:
     """Does not return if it has another Python."""
-    for name, text in interpreter.variables:
-        if text:
-            os.environ[name] = text
-        else:
-            os.environ.pop(name, None)
+    preload.set_variables(os.environ, [(name, text or None) for name, text in interpreter.variables])
     if interpreter.python:
         from meshflow.processes.runner import other_python
 
@@ -178,12 +173,7 @@ def _read_node_settings() -> str | None:
         return None
     node_name, sys.path[:], environment, prelude = json.loads(data)
     exec(prelude, {})  # It may have been started before its node had pinned the code.
-    for name, text in environment.items():
-        if text is None:
-            os.environ.pop(name, None)
-        else:
-            os.environ[name] = text
-    time.tzset()
+    preload.set_variables(os.environ, environment.items())
     return str(node_name)
 
 
@@ -382,14 +372,10 @@ def _receive(control: socket.socket) -> tuple[bytes, list[int]]:
 
     The kernel never joins bytes that came with descriptors to those of another order, and orders are of one size.
     """
-    filenos = array.array("i")
-    data, ancillary, _, _ = control.recvmsg(COMMAND.size, socket.CMSG_SPACE(_ENDPOINT_COUNT * filenos.itemsize))
-    for level, kind, content in ancillary:
-        if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
-            filenos.frombytes(content[: len(content) - len(content) % filenos.itemsize])
+    data, filenos, _, _ = socket.recv_fds(control, COMMAND.size, _ENDPOINT_COUNT)
     for fileno in filenos:
         os.set_inheritable(fileno, False)
-    return data, list(filenos)
+    return data, filenos
 
 
 def warm_up(node_name: str) -> tuple[TaskRunner, bytes]:

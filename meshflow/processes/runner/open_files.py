@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
+from meshflow.system.process_tree import descriptors
+
 _DESCRIPTORS = "/proc/self/fd"
 _NO_FILES = ("/memfd:", "/dev/", "/proc/", "/sys/")
 
@@ -103,10 +105,7 @@ def _count() -> int:
 
 def _files() -> dict[str, str]:
     """The path of each descriptor that belongs to a file on a disk."""
-    found = {}
-    for fileno in os.listdir(_DESCRIPTORS):
-        with suppress(OSError):  # the descriptor of the folder itself
-            found[fileno] = os.readlink(f"{_DESCRIPTORS}/{fileno}")
+    found = descriptors()
     return {fileno: path for fileno, path in found.items() if path.startswith("/") and not path.startswith(_NO_FILES)}
 
 

@@ -19,12 +19,12 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, wraps
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
-from typing import Any, NoReturn
+from typing import Any, AnyStr, NoReturn
 
 from meshflow.dependencies.observer import observer
 from meshflow.interpreter.loaded_modules import is_installed, spec_of
@@ -64,7 +64,7 @@ class Preloader:
         self._began_ns = time.time_ns()
         self._known = dict(sys.modules)
         self._checked = set(self._known)
-        self._open_files = _open_files()
+        self._open_files = process_tree.descriptors()
         self._read: dict[str, None] = {}
         """The files that imports have read or looked for, such as `matplotlibrc`."""
         self._folders: list[str] = []
@@ -125,7 +125,7 @@ class Preloader:
             raise ImportRefused(f"it starts a thread ({threads[0]}), which a forked process would lack")
         if process_tree.has_children():
             raise ImportRefused("it starts another process")
-        for _, file in _open_files().items() - self._open_files.items():
+        for _, file in process_tree.descriptors().items() - self._open_files.items():
             if file not in _HARMLESS_FILES:
                 raise ImportRefused(f"it keeps {file} open, which all runs would share")
         for folder in filter(os.path.exists, self._folders):
@@ -220,7 +220,7 @@ def run_environment(variables: Mapping[bytes, bytes | None], folder: bytes) -> I
     that imports set stay."""
     before = {name: os.environb.get(name) for name in variables}
     with ExitStack() as undo:
-        _set(variables.items())
+        set_variables(os.environb, variables.items())
         with suppress(OSError):  # The folder may be on another host.
             undo.callback(os.chdir, os.getcwd())
             os.chdir(folder)
@@ -232,15 +232,17 @@ def run_environment(variables: Mapping[bytes, bytes | None], folder: bytes) -> I
         for stream in (sys.stdout, sys.stderr):
             undo.callback(stream.flush)
         yield
-        _set([(name, text) for name, text in before.items() if os.environb.get(name) == variables[name]])
+        untouched = [(name, text) for name, text in before.items() if os.environb.get(name) == variables[name]]
+        set_variables(os.environb, untouched)
 
 
-def _set(variables: Iterable[tuple[bytes, bytes | None]]) -> None:
+def set_variables(environ: MutableMapping[AnyStr, AnyStr], variables: Iterable[tuple[AnyStr, AnyStr | None]]) -> None:
+    """Change `os.environ` or `os.environb`, and the time zone with it. None removes a variable."""
     for name, text in variables:
         if text is None:
-            os.environb.pop(name, None)
+            environ.pop(name, None)
         else:
-            os.environb[name] = text
+            environ[name] = text
     time.tzset()
 
 
@@ -279,15 +281,6 @@ def _file_of(module: object) -> str:
     """The file from which a module was loaded; empty: there is none."""
     spec = spec_of(module)
     return spec.origin or "" if spec is not None and spec.has_location else ""
-
-
-def _open_files() -> dict[str, str]:
-    """What each descriptor refers to."""
-    found = {}
-    for fileno in os.listdir("/proc/self/fd"):
-        with suppress(OSError):  # the descriptor of the folder itself
-            found[fileno] = os.readlink(f"/proc/self/fd/{fileno}")
-    return found
 
 
 def _persistent_threads() -> list[str]:
