@@ -2,17 +2,14 @@
 
 ZeroMQ accepts every connection, and each needs a file descriptor and memory before its key is checked. So a stranger
 could use up all file descriptors of a node, and no task could start. When the limit is reached, the kernel drops the
-packets that would open another connection, with a filter on the listening socket. Only Linux has such filters. Existing
-connections continue. TCP and ZeroMQ repeat the attempt automatically, and succeed when other connections have been
-closed.
+packets that would open another connection, with a filter on the listening socket. Existing connections continue. TCP and
+ZeroMQ repeat the attempt automatically, and succeed when other connections have been closed.
 """
 
 import array
 import socket
 import struct
-import sys
 
-_HAS_FILTERS = sys.platform == "linux"
 _ATTACH_FILTER, _DETACH_FILTER = 26, 27
 """SO_ATTACH_FILTER and SO_DETACH_FILTER, see socket(7)."""
 _DROP_ALL = array.array("B", struct.pack("HBBI", 0x06, 0, 0, 0))
@@ -70,9 +67,9 @@ class ConnectionLimiter:
         if is_full == self._is_full:
             return False
         self._is_full = is_full
-        if _HAS_FILTERS and is_full:
+        if is_full:
             program = struct.pack("HP", 1, _DROP_ALL.buffer_info()[0])
             self._port.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, program)
-        elif _HAS_FILTERS:
+        else:
             self._port.setsockopt(socket.SOL_SOCKET, _DETACH_FILTER, 0)
         return is_full

@@ -43,8 +43,7 @@ class TransportSettings(Struct):
     longer than the time that the membership needs to judge a silent peer; see also `max_message_bytes`."""
     max_connections: int = 4096
     """The maximum number of incoming connections of a node, from members, clients and strangers. Each needs a
-    descriptor, and up to `max_message_bytes` while a message arrives. Further connections wait until others have ended.
-    This works on Linux. On other systems, the limit only causes a message in the log."""
+    descriptor, and up to `max_message_bytes` while a message arrives. Further ones wait until others have ended."""
     backlog: int = 1024
     """The maximum number of connections that wait to be accepted. When a large mesh gets a new owner, all nodes connect
     at once."""

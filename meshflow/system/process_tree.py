@@ -1,8 +1,4 @@
-"""Processes as the operating system sees them: their parents, how they are ended together, and their exit codes.
-
-Only Linux supports all of this. On other systems, `exit_with_parent` and `adopt_orphans` do nothing and only the
-process itself is found, so background processes of a killed task may remain.
-"""
+"""Processes as the operating system sees them: their parents, how they are ended together, and their exit codes."""
 
 import fcntl
 import os
@@ -22,7 +18,6 @@ from meshflow.system.reaper import MARK
 if TYPE_CHECKING:
     import ctypes
 
-_IS_LINUX = sys.platform == "linux"
 
 # From <linux/prctl.h>; the standard library has no binding.
 _PR_SET_PDEATHSIG = 1
@@ -50,8 +45,6 @@ node."""
 
 def exit_with_parent(parent: int) -> None:
     """Ask the kernel to send SIGTERM to this process as soon as its parent, the process `parent`, has ended."""
-    if not _IS_LINUX:
-        return
     _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
     if os.getppid() != parent:  # The parent has ended before this call.
         os.kill(os.getpid(), signal.SIGTERM)
@@ -60,14 +53,13 @@ def exit_with_parent(parent: int) -> None:
 def adopt_orphans() -> None:
     """Become the parent of all descendants that lose their own parent. So all of them stay within reach, whatever their
     session."""
-    if _IS_LINUX:
-        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def raise_oom_score() -> None:
     """Make this process and its children the first choice of the kernel when it must end a process because of low
     memory."""
-    with suppress(OSError):  # This is not Linux, or a sandbox forbids it. Then the kernel decides itself.
+    with suppress(OSError):  # A sandbox may forbid it. Then the kernel decides itself.
         fileno = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
         try:
             os.write(fileno, _OOM_SCORE)
@@ -197,8 +189,6 @@ def session_of(pid: int) -> int:
 def children_by_parent() -> dict[int, list[int]]:
     """`{parent: its children}` for all current processes of this machine."""
     table: dict[int, list[int]] = {}
-    if not _IS_LINUX:
-        return table
     for entry in os.listdir("/proc"):
         if not entry.isdigit():
             continue

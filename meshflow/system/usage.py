@@ -8,7 +8,6 @@ CPU. The kernel counts this waiting time when it is over (proc(5): `schedstat`).
 the time counts in which it had a CPU. If the kernel provides no such data, all time counts.
 """
 
-import sys
 from contextlib import suppress
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 
@@ -21,7 +20,7 @@ _LONG_S = 1.0
 
 _LINE_BYTES = 128
 
-_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+_UNIT_BYTES = 1024
 
 
 class Meter:

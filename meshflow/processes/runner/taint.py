@@ -180,8 +180,7 @@ def _set_by_calls() -> tuple[object, ...]:
 
 
 def _scheduling(process: int) -> tuple[object, ...]:
-    cores = os.sched_getaffinity(process) if sys.platform == "linux" else None
-    return os.getpriority(os.PRIO_PROCESS, process), cores
+    return os.getpriority(os.PRIO_PROCESS, process), os.sched_getaffinity(process)
 
 
 def _is_of_task(thread: threading.Thread) -> bool:
