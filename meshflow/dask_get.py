@@ -33,7 +33,6 @@ from meshflow.client.dask_files import Files, missed_file
 from meshflow.client.dask_graph import Plan, plan_of, siblings
 from meshflow.client.dask_task import Stamps
 from meshflow.client.local_mesh import shared_client
-from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.errors import PickleFailed
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.moved import stored_as
@@ -123,7 +122,7 @@ class _Computation:
         self._names = {member.id: member.name for member in members}
         homes: dict[NodeId, Any] = {node: {**options, "home": node} for node in (NO_NODE, *self._names)}
         self._scopes = {node: client.options(**each) for node, each in homes.items()}
-        has_older = any(member.build < REFERENCES_BUILD for member in members)
+        has_older = any(member.is_older for member in members)
         self._run: Any = pickler.by_value(dask_task.run) if has_older else dask_task.run
         self._is_spread = any(member.host != socket.gethostname() for member in members)
         self._siblings = siblings(plan.graph) if self._is_spread else {}

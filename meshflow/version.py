@@ -8,3 +8,6 @@ nodes without this number."""
 
 OLDEST_BUILD = 8
 """That of the release before. Nodes with a lower one are refused."""
+
+FEATURES_BUILD = 9
+"""Nodes with a lower one are *older* (`Member.is_older`): they lack what this release has added to the protocol."""

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from meshflow.ids import NodeId
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct
-from meshflow.version import OLDEST_BUILD
+from meshflow.version import FEATURES_BUILD, OLDEST_BUILD
 
 MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
@@ -135,6 +135,12 @@ class Member(Struct, tag=46):
     def is_outdated(self) -> bool:
         """Whether it is a node that is too old to work with this version."""
         return self.build < OLDEST_BUILD and not self.is_keeper
+
+    @property
+    def is_older(self) -> bool:
+        """Whether it is of the release before. It gets calls as a whole, and knows no detours, fits, environments,
+        placements, data of runs, files of the store, inputs ahead of their jobs, or forfeited credit."""
+        return self.build < FEATURES_BUILD
 
     @property
     def may_own(self) -> bool:

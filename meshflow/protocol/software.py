@@ -12,9 +12,6 @@ from typing import NamedTuple
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct
 
-FITS_BUILD = 9
-"""Nodes with a lower `version.BUILD` compare no packages, and make no environments."""
-
 PYTHON_PACKAGE = "Python"
 """The name under which the minor version of the interpreter is among the versions of packages."""
 

@@ -22,8 +22,6 @@ from meshflow.values.large_values import Callback, LargeValues
 from meshflow.values.shelf import Shelf
 from meshflow.values.store_proxy import StoreProxy
 
-_FILES_BUILD = 9
-
 Found = MemoryFile | Refused | None
 """A blob, or the reason why it cannot be read; None: it no longer exists."""
 
@@ -101,7 +99,7 @@ class StoredValues:
         if len(self._storing[key]) > 1:
             return
         nodes = self._node.membership.nodes()
-        if len(memory_file) >= MIN_FILE_BYTES and all(each.build >= _FILES_BUILD for each in nodes if each.has_store):
+        if len(memory_file) >= MIN_FILE_BYTES and not any(each.is_older for each in nodes if each.has_store):
             self._large.put_file(run, key, memory_file, filed)
         else:
             filed(False)

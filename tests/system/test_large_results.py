@@ -28,11 +28,10 @@ HONEST = {"MALLOC_MMAP_THRESHOLD_": "1000000"}
 """Has the allocator give large blocks back at once, so that the memory of a process says what it keeps."""
 
 WITHOUT_FILES = """
-import sys
 from meshflow.cli import main
-from meshflow.values import stored_values
+from meshflow.values.large_values import LargeValues
 
-stored_values._FILES_BUILD = sys.maxsize
+LargeValues.put_file = lambda self, run, key, memory_file, then: then(False)
 main()
 """
 """A node that saves large results by requests, as with MongoDB, or beside an older node."""

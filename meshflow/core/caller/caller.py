@@ -22,7 +22,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults, HeldValue, old_nodes_error, too_large_error
-from meshflow.core.caller.serialized_batch import REFERENCES_BUILD, SerializedBatch, Serializer, serialize_whole
+from meshflow.core.caller.serialized_batch import SerializedBatch, Serializer, serialize_whole
 from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
@@ -177,7 +177,7 @@ class Caller:
 
     def has_references(self, node: NodeId) -> bool:
         """Whether a node fetches the blobs of calls."""
-        return self._dispatcher.build(node) >= REFERENCES_BUILD
+        return not self._dispatcher.is_older(node)
 
     def cut_short(self, calls: Sequence[Call], done_count: int) -> None:
         """Only the first calls of a batch were performed, at least one. The others are sent again as if they had

@@ -7,9 +7,6 @@ from meshflow.ids import NodeId
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
-REFERENCES_BUILD = 9
-"""Nodes with a lower `version.BUILD` get each call as a whole, in a message."""
-
 
 class SerializedBatch(Struct):
     """The fields of a `BatchJob` that come from its calls."""

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
-from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import Dispatcher, permanent
 from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.queue import Waiting
@@ -61,7 +60,7 @@ class WaitingCalls:
         self._delayed: list[tuple[float, int, Call, bytes]] = []
         """A heap of the calls that wait for their next attempt, with its time, and their code."""
         self._is_mixed = False
-        """Whether a node is older than `REFERENCES_BUILD`."""
+        """Whether a node is older (`Member.is_older`)."""
 
     @property
     def is_empty(self) -> bool:
@@ -378,7 +377,7 @@ class RoundRobin:
 
 
 def _is_old(member: Member) -> bool:
-    return member.build < REFERENCES_BUILD and not member.is_keeper
+    return member.is_older and not member.is_keeper
 
 
 def _with_later_queues(member: Member) -> Member:

@@ -43,8 +43,6 @@ again, which costs bytes but does no harm."""
 _MIN_CANDIDATES = 16
 """The number of nodes that are checked for an offer, even if only one is needed."""
 
-AHEAD_BUILD = 9
-"""Nodes with a lower `version.BUILD` fetch no inputs before they get the job, and know no forfeited credit."""
 
 _PERMANENT = " (on nodes without a lifetime)"
 
@@ -184,7 +182,6 @@ class Dispatcher:
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
         self._slots: dict[NodeId, int] = {}
-        self._builds: dict[NodeId, int] = {}
         self._members: Sequence[Member] = ()
         self._records: dict[NodeId, Member] = {}
         self._has_common_ailment = False
@@ -244,7 +241,6 @@ class Dispatcher:
         self._queues = {member.id: () if member.is_draining else member.queues for member in members}
         self._slots = {member.id: member.slots for member in members}
         self.has_hosts = len({member.host for member in members if member.slots}) > 1
-        self._builds = {member.id: member.build for member in members}
         self._serving = {}
         for member, queues in self._queues.items():
             for queue in queues:
@@ -301,9 +297,9 @@ class Dispatcher:
         """The number of tasks that a node runs at the same time."""
         return self._slots.get(member, 1)
 
-    def build(self, member: NodeId) -> int:
-        """The build of a node, see `version.BUILD`."""
-        return self._builds.get(member, 0)
+    def is_older(self, member: NodeId) -> bool:
+        """As in `Member`. A node that is gone may be."""
+        return member not in self._records or self._records[member].is_older
 
     def push(
         self, jobs: Sequence[Waiting], queue: str, priority: int, home: NodeId = NO_NODE, home_bytes: int = 0
@@ -347,7 +343,7 @@ class Dispatcher:
         their slots work. Each is returned once. Must be called after `assign`."""
         moved, self._moved = self._moved, {}
         found = [each for jobs, run in moved for each in jobs.upcoming(run, self.slots)]
-        return [(node, job) for node, job in found if self.build(node) >= AHEAD_BUILD]
+        return [(node, job) for node, job in found if not self.is_older(node)]
 
     def _line_for(self, queue: str, new_count: int) -> _QueueState:
         line = self._lines.get(queue)
@@ -502,7 +498,7 @@ class Dispatcher:
         self._note_credit(taker, state)
 
     def _forfeit(self, taker: NodeId, made: _Round) -> None:
-        if self.build(taker) >= AHEAD_BUILD:
+        if not self.is_older(taker):
             state = self._peers[taker]
             made.jobs.setdefault(taker, [])
             made.forfeited[taker] = made.forfeited.get(taker, 0) + state.credit

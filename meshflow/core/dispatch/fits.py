@@ -23,7 +23,7 @@ from meshflow.core.reasons import format_names
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.profile import profile_key
-from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Grade
+from meshflow.protocol.software import AskFit, Fit, FitAnswer, Grade
 
 K = TypeVar("K")
 
@@ -160,7 +160,7 @@ class Fits:
 
     def _comparing(self, lines: Iterable[Line]) -> list[NodeId]:
         serving = dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))
-        return [node for node in serving if self._dispatcher.build(node) >= FITS_BUILD]
+        return [node for node in serving if not self._dispatcher.is_older(node)]
 
     def _restrict(self, kind: _Kind) -> None:
         queue, profile, code, avoided = kind

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
-from meshflow.protocol.software import FITS_BUILD, Grade
+from meshflow.protocol.software import Grade
 
 Avoided = tuple[tuple[str, int], ...]
 """Ids of nodes and names of hosts, each with a penalty. A node has its own and that of its host."""
@@ -37,7 +37,7 @@ def best_of(members: Sequence[Member], grades: Grades) -> list[Member]:
     penalties = dict(grades.avoided)
     known = [
         (
-            max(grades.fits.get(each.id, 0), Grade.NEAR if each.build >= FITS_BUILD else Grade.OTHER),
+            max(grades.fits.get(each.id, 0), Grade.OTHER if each.is_older else Grade.NEAR),
             penalties.get(each.id, 0) + penalties.get(each.host, 0),
         )
         for each in members

@@ -13,9 +13,6 @@ import math
 
 from meshflow.ids import NodeId
 
-RELAY_BUILD = 9
-"""While a node has a lower `version.BUILD`, there are no detours, because neither it nor its keeper knows them."""
-
 
 class Links:
     """The links of one node. A member has between `pause_s` and twice this time to answer before it is checked."""

@@ -32,7 +32,7 @@ from collections.abc import Iterable, Sequence
 from typing import TypedDict, Unpack, assert_never
 
 from meshflow.core.membership.beliefs import Beliefs
-from meshflow.core.membership.links import RELAY_BUILD, Links
+from meshflow.core.membership.links import Links
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.probes import PendingProbe, Probes
 from meshflow.core.membership.view import MAX_RECORD_LENGTH, record_length
@@ -358,7 +358,7 @@ class Membership:
         if (
             peer == self.me.id
             or not self._beliefs.is_living(peer)
-            or any(each.build < RELAY_BUILD for each in self.nodes())
+            or any(each.is_older for each in self.nodes())  # Neither it nor its keeper knows detours.
         ):
             self.links.checked(peer, None)
             return []

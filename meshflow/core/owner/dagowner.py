@@ -34,7 +34,6 @@ from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.core.lifetime import needs_after_cut
-from meshflow.core.membership.links import RELAY_BUILD
 from meshflow.core.owner.absent_nodes import AbsentNodes
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.blob_tracker import BlobTracker
@@ -550,7 +549,7 @@ class DagOwner:
             self.active.get(task)[0] for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer)
         ]
         lost = tuple([attempt for attempt in missing if attempt.task in self.fold.started_on])
-        if lost and self._dispatcher.build(sender) >= RELAY_BUILD:  # An older node would end attempts of a later owner.
+        if lost and not self._dispatcher.is_older(sender):  # An older node would end attempts of a later owner.
             effects.append(Send(sender, Cancel(lost, are_lost=True)))  # The question may have overtaken their jobs.
         if lost:
             self._disowned |= dict.fromkeys(attempt.task for attempt in lost)

@@ -39,7 +39,6 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import CallResults
-from meshflow.core.caller.serialized_batch import REFERENCES_BUILD
 from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.core.run import notes
 from meshflow.errors import PeerError, UsageError
@@ -382,7 +381,7 @@ class ClientLoop:
 
     def has_references(self, queue: str) -> bool:
         """Whether all nodes of a queue fetch the inputs of calls."""
-        return all(each.build >= REFERENCES_BUILD for each in self._members if queue in each.queues)
+        return not any(each.is_older for each in self._members if queue in each.queues)
 
     # --- for the threads of the program, again ---
 
@@ -720,7 +719,7 @@ class ClientLoop:
         living = [each for each in members if each.status <= Status.SUSPECT and not each.is_outdated]
         alive = {each.id: each for each in self._caller.silent.without(living, time.monotonic())}
         self._members, self._by_id = list(alive.values()), alive
-        self._has_earlier_nodes = any(member.build < REFERENCES_BUILD for member in self._members)
+        self._has_earlier_nodes = any(member.is_older for member in self._members)
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from meshflow.pickling.run_data import Fetch
     from meshflow.session.runs.session import Session
 
-_DATA_BUILD = 9
-
 
 def for_nodes(submission: "Submission", mesh: Mesh) -> "Submission":
     """The submission in a form that all nodes can load.
@@ -31,7 +29,7 @@ def for_nodes(submission: "Submission", mesh: Mesh) -> "Submission":
         return submission
     with suppress(NoMesh):
         mesh.nodes()  # Others may have joined since this client has last heard of them.
-    old = sorted(each.name for each in mesh.living() if each.build < _DATA_BUILD and not each.is_keeper)
+    old = sorted(each.name for each in mesh.living() if each.is_older and not each.is_keeper)
     try:
         return submission.without_data() if old else submission
     except (PickleFailed, DataStoreValueError) as problem:

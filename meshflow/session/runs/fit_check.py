@@ -15,7 +15,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.member import Member
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.resources import amounts_of, lacking, total_of
-from meshflow.protocol.software import FITS_BUILD, AskFit, Fit, FitAnswer, Role
+from meshflow.protocol.software import AskFit, Fit, FitAnswer, Role
 from meshflow.session.connection.mesh import Mesh, NoMesh
 
 _LOG = logging.getLogger(__name__)
@@ -33,9 +33,9 @@ def refuse_old_nodes(mesh: Mesh) -> None:
     """Raises:
     UsageError: some would not know a declared environment.
     """
-    if any(member.build < FITS_BUILD for member in mesh.living()):
+    if any(member.is_older for member in mesh.living()):
         mesh.nodes()  # They may have been replaced since this client has last heard of them.
-    if old := [member.name for member in mesh.living() if member.build < FITS_BUILD]:
+    if old := [member.name for member in mesh.living() if member.is_older]:
         raise UsageError(f"older nodes make no environments; upgrade {', '.join(old)}: meshflow up --restart")
 
 

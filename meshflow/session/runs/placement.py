@@ -22,7 +22,6 @@ from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.sources.profiling import digest
 
-_SINCE_BUILD = 9
 _ACCOUNT = re.compile(r"(?:^| )(?:-A|-P|--account)[ =]?(\S+)")
 
 _LOG = logging.getLogger(__name__)
@@ -69,7 +68,7 @@ def refuse_older_nodes(mesh: Mesh, options: str) -> None:
     """Raises:
     UsageError: some nodes do not know these options.
     """
-    if old := ", ".join(each.member.name for each in mesh.nodes() if each.member.build < _SINCE_BUILD):
+    if old := ", ".join(each.member.name for each in mesh.nodes() if each.member.is_older):
         raise UsageError(f"older nodes would ignore {options}; upgrade {old}")
 
 
