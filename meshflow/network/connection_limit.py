@@ -2,8 +2,8 @@
 
 ZeroMQ accepts every connection, and each needs a file descriptor and memory before its key is checked. So a stranger
 could use up all file descriptors of a node, and no task could start. When the limit is reached, the kernel drops the
-packets that would open another connection, with a filter on the listening socket. Existing connections continue. TCP and
-ZeroMQ repeat the attempt automatically, and succeed when other connections have been closed.
+packets that would open another connection, with a filter on the listening socket. Existing connections continue. TCP
+and ZeroMQ repeat the attempt automatically, and succeed when other connections have been closed.
 """
 
 import array

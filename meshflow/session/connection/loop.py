@@ -114,6 +114,8 @@ _ANSWER_FRAMES = 2
 
 _LOG = logging.getLogger("meshflow.calls")
 
+_Action = Callable[[], Sequence[Effect | EndLease] | None]
+
 
 class ClientLoop:
     """Makes calls and waits as the client `me`, until it is closed. `members` are the last known members. `seeds`
@@ -156,7 +158,7 @@ class ClientLoop:
         self._connections = Connections(
             me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames, route
         )
-        self._inbox: deque[Callable[[], Sequence[Effect | EndLease]]] = deque()
+        self._inbox: deque[_Action] = deque()
         self._received: list[tuple[NodeId, Message]] = []
         """The messages from nodes in this turn."""
         self._decoder = ChunkDecoder()
@@ -206,7 +208,7 @@ class ClientLoop:
         if self._last_thread == threading.get_ident():  # Otherwise the callbacks of its new calls would run, and so on.
             raise RuntimeError("no further calls are possible: the client is closed, or the program ends")
 
-        def add() -> Sequence[Effect]:
+        def add() -> None:
             if isinstance(calls[0], KeyedCall):
                 self._cache.add(calls, code)
             elif calls[0].inputs:
@@ -214,7 +216,6 @@ class ClientLoop:
                     self._results.add(call, code)
             else:
                 self.send_now(calls, code)
-            return ()
 
         self._post(add)
 
@@ -223,10 +224,9 @@ class ClientLoop:
         raises NotFound if the run does not exist, or no longer exists."""
         future: Future[RunRecord] = Future()
 
-        def add() -> Sequence[Effect]:
+        def add() -> None:
             self._needs_store = True
             self._waiters.add(run, future)
-            return ()
 
         self._post(add)
         return future
@@ -249,22 +249,16 @@ class ClientLoop:
         the end."""
         future: Future[Step] = Future()
 
-        def add() -> Sequence[Effect]:
+        def add() -> None:
             self._needs_store = True
             self._subscriptions.step(subscription, future)
-            return ()
 
         self._post(add)
         return future
 
     def unsubscribe(self, subscription: Subscription) -> None:
         """Remove a subscription."""
-
-        def remove() -> Sequence[Effect]:
-            self._subscriptions.unsubscribe(subscription)
-            return ()
-
-        self._post(remove)
+        self._post(partial(self._subscriptions.unsubscribe, subscription))
 
     def living(self) -> tuple[Member, ...]:
         """As `Mesh.living`."""
@@ -355,9 +349,8 @@ class ClientLoop:
     def soon(self, action: Callable[[], object]) -> None:
         """Call a function in the loop."""
 
-        def act() -> Sequence[Effect]:
+        def act() -> None:
             action()
-            return ()
 
         self._post(act)
 
@@ -404,11 +397,11 @@ class ClientLoop:
         if os.getpid() != self._pid:
             return  # A fork does not have this thread, and the calls do not belong to it.
         self._is_closing = True
-        self._post(lambda: ())
+        self._post(lambda: None)
         if not self.is_own_thread:
             self._thread.join(timeout_s)
 
-    def _post(self, action: Callable[[], Sequence[Effect | EndLease]]) -> None:
+    def _post(self, action: _Action) -> None:
         if os.getpid() != self._pid:
             raise UsageError("a client cannot make calls in a process forked from the one that made it; make a new one")
         self._inbox.append(action)
@@ -511,7 +504,7 @@ class ClientLoop:
         answers = [effect for sender, message in received for effect in self._handle(sender, message, now)]
         self._deliver()  # The program waits for the results, so they come before all messages.
         if self._transfers is not None:
-            self._step_transfers(self._transfers, ready, now)
+            self._step_transfers(self._transfers, ready)
         self._read_inbox()  # The calls that take these results go before those that would make more.
         if self._results.is_due:
             answers += self._results.flush()
@@ -533,7 +526,7 @@ class ClientLoop:
         is_awaited = self._needs_store and not (self._waiters.is_idle and self._subscriptions.is_idle)
         self._slot.set_released(is_awaited or not self._caller.is_idle)
 
-    def _step_transfers(self, transfers: "Transfers", ready: Container[int], now: float) -> None:
+    def _step_transfers(self, transfers: "Transfers", ready: Container[int]) -> None:
         if self._is_step_due or transfers.fileno() in ready or not transfers.exchange.is_idle:
             self._is_step_due = False
             transfers.step()
@@ -542,7 +535,7 @@ class ClientLoop:
 
     def _read_inbox(self) -> None:
         while self._inbox:
-            self._perform(self._inbox.popleft()())
+            self._perform(self._inbox.popleft()() or ())
 
     def _flush_requests(self, now: float) -> Sequence[Effect]:
         self._cache.flush(now)

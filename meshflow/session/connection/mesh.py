@@ -473,15 +473,12 @@ class Mesh:
         does not manage runs, another one that was asked may do so."""
         managers = [at for each in self.living() if _QUEUE in each.queues for at in (each.destination, *each.addresses)]
         others = [address for address in links if address in managers]
-        if first not in managers and others and isinstance(status := self._poll(links[others[0]]), NodeStatus):
-            self._update_members(status)
-            return others[0]
+        if first not in managers and others:
+            status = self._receive(links[others[0]], _POLL_S)
+            if isinstance(status, NodeStatus):
+                self._update_members(status)
+                return others[0]
         return first
-
-    def _poll(self, link: Link) -> Message | None:
-        with suppress(Unreachable, PeerError):
-            return link.receive(_POLL_S)
-        return None
 
     def _receive(self, link: Link, timeout_s: float) -> Message | None:
         """The next message; None if there is none. If the link is broken, it is closed."""
