@@ -20,6 +20,7 @@ from pathlib import Path
 
 from meshflow.config.texts import BadText, to_text
 from meshflow.network.mesh_key import BadKey, MeshKey, UnsafeKeyFile, parse_key
+from meshflow.system.durable_files import replacing
 
 MAX_KEYS = 8
 """The maximum number of keys in a file. A change needs two keys, and each new connection needs one socket per key."""
@@ -76,12 +77,12 @@ def create_key_file(path: Path, keys: tuple[MeshKey, ...]) -> tuple[MeshKey, ...
     """
     # Linking a complete file to the name is atomic, and fails if the name exists. With O_EXCL, other processes could
     # read an incomplete file.
-    temporary = _write_temporary(path, keys)
-    try:
+    with tempfile.NamedTemporaryFile(prefix=".key-", dir=path.parent) as file:  # The mode is 0600.
+        file.write(_content(keys))
+        file.flush()
+        os.fsync(file.fileno())
         with suppress(FileExistsError):
-            os.link(temporary, path)
-    finally:
-        os.unlink(temporary)
+            os.link(file.name, path)
     return read_keys(path)
 
 
@@ -93,19 +94,10 @@ def replace_keys(path: Path, keys: tuple[MeshKey, ...]) -> None:
     """
     target = Path(os.path.realpath(path))
     before = target.stat() if target.exists() else None
-    temporary = _write_temporary(target, keys)
-    try:
+    with replacing(target) as file:
+        file.write(_content(keys))
         if before is not None and before.st_uid != os.geteuid():
-            os.chown(temporary, before.st_uid, before.st_gid)  # Root is changing the key of another user.
-        os.replace(temporary, target)
-    except OSError:
-        os.unlink(temporary)
-        raise
-    folder = os.open(target.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+            os.fchown(file.fileno(), before.st_uid, before.st_gid)  # Root is changing the key of another user.
 
 
 def read_only_reason(path: Path) -> str:
@@ -122,14 +114,5 @@ def read_only_reason(path: Path) -> str:
     return ""
 
 
-def _write_temporary(path: Path, keys: tuple[MeshKey, ...]) -> str:
-    handle, name = tempfile.mkstemp(prefix=".key-", dir=path.parent)  # The mode is 0600.
-    try:
-        with os.fdopen(handle, "w", encoding="ascii") as file:
-            file.write(_COMMENT + "".join(f"{key.text()}\n" for key in keys))
-            file.flush()
-            os.fsync(file.fileno())
-    except OSError:
-        os.unlink(name)
-        raise
-    return name
+def _content(keys: tuple[MeshKey, ...]) -> bytes:
+    return (_COMMENT + "".join(f"{key.text()}\n" for key in keys)).encode("ascii")
