@@ -286,7 +286,8 @@ def _await_trial(mesh: "Mesh", saved: "Pool") -> str:
 def stop_pools(config: "Config", names: Sequence[str], *, at_once: bool) -> dict[str, str | MeshflowError]:
     """Remove those of the pools that have these names, or all if there is no name, and wait for their running tasks.
     Returns what has become of each. With `at_once`, their jobs are cancelled instead."""
-    from meshflow.network.folder import pool_addresses, runtime_folder, state_path
+    from meshflow.network.folder import runtime_folder, state_path
+    from meshflow.network.remote_host import pool_addresses
     from meshflow.session.connection.connect import local_store, open_mesh
     from meshflow.session.connection.mesh import NoMesh, OutdatedNodes
     from meshflow.session.runs.explanation import store_error_of

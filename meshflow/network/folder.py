@@ -207,15 +207,6 @@ def pool_folder(state: Path, name: str) -> Path:
     return state / "pools" / name
 
 
-def pool_addresses(state: Path) -> list[str]:
-    """The nodes that the jobs of pools join. Other hosts with this state folder find the mesh by them too."""
-    found: list[str] = []
-    with suppress(OSError, ValueError):
-        for path in sorted(state.glob(f"pools/*/{ADDRESSES_FILE}")):
-            found += filter(None, path.read_text().strip().partition(" ")[2].split(","))
-    return [*dict.fromkeys(found)]
-
-
 # --- the key of a mesh: of this host, or shared ---
 
 

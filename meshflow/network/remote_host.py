@@ -95,13 +95,12 @@ def nodes(mesh: str) -> list[dict[str, Any]]:
 def find_mesh(mesh: str) -> tuple[list[str], list[str]]:
     """The addresses at which a client on this host looks for a mesh, and the texts of the keys that it may have."""
     keys: list[str] = []
-    folders = [*runtime_folders(mesh), state_folder(mesh)]
-    for path in (
-        _chosen("MESHFLOW_KEY_FILE") + up_keys(state_folder(mesh)) + [folder / "mesh.key" for folder in folders]
-    ):
+    state = state_folder(mesh)
+    folders = [*runtime_folders(mesh), state]
+    for path in _chosen("MESHFLOW_KEY_FILE") + up_keys(state) + [folder / "mesh.key" for folder in folders]:
         with suppress(OSError):
             keys += [word for word in path.read_text("utf-8", "replace").split() if word.startswith("meshkey")]
-    addresses = [entry["address"] for entry in nodes(mesh)] or _pool_addresses(mesh) or up_addresses(state_folder(mesh))
+    addresses = [entry["address"] for entry in nodes(mesh)] or pool_addresses(state) or up_addresses(state)
     return addresses, list(dict.fromkeys(keys))
 
 
@@ -163,10 +162,11 @@ def up_addresses(state: Path) -> list[str]:
     return [each["address"] for each in found if each["address"]]
 
 
-def _pool_addresses(mesh: str) -> list[str]:
-    """The name of a cluster may lead to any of its login nodes, which share their state folder."""
+def pool_addresses(state: Path) -> list[str]:
+    """The nodes that the jobs of pools join. Other hosts with this state folder find the mesh by them too, as the name
+    of a cluster may lead to any of its login nodes."""
     found: list[str] = []
     with suppress(OSError, ValueError):
-        for path in sorted(state_folder(mesh).glob("pools/*/addresses")):
+        for path in sorted(state.glob("pools/*/addresses")):
             found += filter(None, path.read_text().strip().partition(" ")[2].split(","))
     return list(dict.fromkeys(found))

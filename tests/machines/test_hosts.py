@@ -26,7 +26,7 @@ from meshflow.machines.job_script import write_addresses
 from meshflow.machines.kept_node import changed
 from meshflow.machines.pools import put_pool
 from meshflow.network import relay, remote_host
-from meshflow.network.folder import ADDRESSES_FILE, pool_addresses, pool_folder, runtime_folder, state_path
+from meshflow.network.folder import ADDRESSES_FILE, pool_folder, runtime_folder, state_path
 from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import make_key
 from meshflow.protocol.pools import JobTemplate, Pace, Pool, PoolJob
@@ -81,7 +81,7 @@ def test_a_host_without_meshflow_finds_its_folders_nodes_and_key(
     runtime.unregister("0" * 16)
     (pool := pool_folder(state := state_path("beam", os.environ), "gpu")).mkdir(parents=True)
     (pool / ADDRESSES_FILE).write_text("0.0.0.0 tcp://a:1,tcp://b:2\n")
-    assert remote_host.find_mesh("beam")[0] == pool_addresses(state) == ["tcp://a:1", "tcp://b:2"]
+    assert remote_host.find_mesh("beam")[0] == remote_host.pool_addresses(state) == ["tcp://a:1", "tcp://b:2"]
 
 
 @pytest.mark.parametrize("host", ["-oProxyCommand=x", "me@-x", "", "two words", "me@", "lab\n2"])

@@ -18,7 +18,7 @@ from meshflow.ids import NodeId
 from meshflow.machines import batch
 from meshflow.machines.job_script import addresses_line, job_script, last_output, write_addresses
 from meshflow.machines.pools import PoolCloser, claim, put_pool, read_pools, save
-from meshflow.network.folder import pool_addresses
+from meshflow.network.remote_host import pool_addresses
 from meshflow.protocol.member import Member
 from meshflow.protocol.pools import Failure, JobTemplate, Pace, Pool, PoolJob
 from meshflow.protocol.requests import ListRuns

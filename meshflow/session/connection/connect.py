@@ -13,7 +13,7 @@ from meshflow.config.settings import SSH_PREFIX, MeshSettings, Settings
 from meshflow.errors import UsageError
 from meshflow.ids import new_node_id
 from meshflow.network.address import BadAddress, parse_address
-from meshflow.network.folder import pool_addresses, runtime_folder, state_path
+from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Destination, Member
@@ -116,7 +116,7 @@ def _own_sources(
 
 def _shared_addresses(state: Path) -> list[str]:
     """Those that other hosts have left in the state folder, as the login nodes of a cluster do."""
-    from meshflow.network.remote_host import up_addresses
+    from meshflow.network.remote_host import pool_addresses, up_addresses
 
     return pool_addresses(state) or up_addresses(state)
 
