@@ -183,25 +183,8 @@ class Outline:
         return [each.value for each in self.nodes() if isinstance(each, ast.Constant) and isinstance(each.value, str)]
 
     @cached_property
-    def variables(self) -> list[str]:
-        """The variables of the environment that it reads or sets by a constant name."""
-        found = []
-        for node in self.nodes("environ", "getenv"):
-            match node:
-                case (
-                    ast.Subscript(value=owner, slice=ast.Constant(value=str(name)))
-                    | ast.Call(func=ast.Attribute(value=owner), args=[ast.Constant(value=str(name)), *_])
-                    | ast.Compare(left=ast.Constant(value=str(name)), comparators=[owner])
-                ) if self.full_name(owner) == "os.environ":
-                    found.append(name)
-                case ast.Call(func=called, args=[ast.Constant(value=str(name)), *_]):
-                    if self.full_name(called) == "os.getenv":
-                        found.append(name)
-        return found
-
-    @cached_property
     def set_variables(self) -> list[SetVariable]:
-        """Those among the `variables` that it sets."""
+        """The variables of the environment that it sets by a constant name."""
         found = []
         for node in self.nodes("environ"):
             match node:

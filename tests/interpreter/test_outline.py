@@ -56,9 +56,9 @@ def test_computed_imports_are_noticed(text: str, is_dynamic: bool) -> None:
     assert outline.of_text(text).is_dynamic == is_dynamic
 
 
-def test_variables_are_found_through_aliases() -> None:
-    text = "import os as o; from os import environ as e\ne['A']; e.get('B'); o.getenv('C'); 'D' in e; other['E']"
-    assert outline.of_text(text).variables == ["A", "B", "C", "D"]
+def test_set_variables_are_found_through_aliases() -> None:
+    text = "import os as o; from os import environ as e\ne['A'] = x; o.environ.setdefault('B', x); other['C'] = x"
+    assert [each.name for each in outline.of_text(text).set_variables] == ["A", "B"]
 
 
 def test_file_is_read_again_after_a_change(tmp_path: Path) -> None:

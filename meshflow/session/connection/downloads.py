@@ -60,7 +60,6 @@ class Fetcher:
         for member in dict.fromkeys(first + store_nodes[:1]):
             answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
             found = self._receive(*answer) if isinstance(answer, tuple) else answer
-            # A node of version 0.1.0 sends the head of a value in parts.
             if found is not None and len(found) == value.size_bytes:
                 return found
             if member.id == value.holder and answer is not None:

@@ -390,5 +390,3 @@ _WRITERS: dict[str, Callable[[Any, BinaryIO], None]] = {
     "txt": _write_text,
     **{form: partial(_write_image, form) for form in _IMAGE_FORMATS},
 }
-
-FORMATS = tuple(_WRITERS)
