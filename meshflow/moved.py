@@ -158,7 +158,8 @@ _ROOMS = (
     (
         "network",
         "network",
-        "crowd:connection_limit doors:listener ends:dealers line:client_connection pieces:transport zap:listener",
+        "connection_limit:listener crowd:listener diagnosis:dealers doors:listener ends:dealers line:client_connection "
+        "pieces:transport zap:listener",
     ),
     ("node", "node", "aide:monitor key_keeper:key_manager service_manager:loop"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
@@ -202,12 +203,12 @@ _ROOMS = (
     (
         "runtime",
         "values",
-        "blobs exchange far_store:store_proxy large_rows large_values shelf spool ticket_port transfer",
+        "blobs exchange far_store:stored_values large_rows large_values shelf spool ticket_port transfer",
     ),
     (
         "runtime.transport",
         "network",
-        "calls:store_calls connections crowd:connection_limit curve diagnosis doors:listener ends:dealers "
+        "calls:store_calls connections crowd:listener curve diagnosis:dealers doors:listener ends:dealers "
         "line:client_connection node:transport pieces:transport problems routes settings:limits sockets wakeups "
         "zap:listener",
     ),
@@ -216,7 +217,7 @@ _ROOMS = (
     ("testing.chaos", "testing.chaos", "game:experiment"),
     ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),
-    ("values", "values", "far_store:store_proxy"),
+    ("values", "values", "far_store:stored_values store_proxy:stored_values"),
     ("volumes", "volumes", "kept_files:file_cache made_files:output_files"),
     ("web", "web", "looks:queries made:artifacts news:changes"),
 )
@@ -340,10 +341,9 @@ _DEFINITIONS = {
     "models.wiring": "current:current_wiring recording:record_wiring replaced:map_leaves",
     "network.address": "moved_to:current_address reachable:advertised_address takes_ipv6:needs_ipv6",
     "network.client_connection": "Line:ClientConnection",
-    "network.connection_limit": "Crowd:ConnectionLimiter",
     "network.dealers": "End:Dealer open_ends:open_dealers",
     "network.key_files": "keep_keys:create_key_file why_fixed:read_only_reason",
-    "network.listener": "Door:Listener Doorkeeper:ZapHandler",
+    "network.listener": "Crowd:ConnectionLimiter Door:Listener Doorkeeper:ZapHandler",
     "network.private": "runtime_place:runtime_location state_place:state_location",
     "network.sockets": "Sign:SocketEvent",
     "network.transport": "MOST_BYTES:MAX_BYTES Pieces:Reassembler cut:split_message",
@@ -497,7 +497,7 @@ _DEFINITIONS = {
     "values.large_rows": "keep_rows:save_rows",
     "values.large_values": "Then:Callback why_too_large:size_error",
     "values.shelf": "affordable_bytes:default_limit_bytes",
-    "values.store_proxy": "FarStore:StoreProxy",
+    "values.stored_values": "FarStore:StoreProxy",
     "values.transfer": "Damaged:CorruptData Way:Connection",
     "views.follower": "News:RunUpdate",
     "views.graph": "critical:critical_tasks drawn:draw_dag folded:draw_folded",

@@ -4,12 +4,10 @@
     client_connection.py  ClientConnection, the side of a client: one connection to one node
     store_calls.py        StoreCalls, requests to the store of a node over a ClientConnection
     connections.py        the outgoing connections of a node, one for each peer
-    dealers.py            finds out which of several keys and addresses lead to the other side
-    listener.py           the port, and the key that it accepts
-    connection_limit.py   limits the number of incoming connections
+    dealers.py            finds out which of several keys and addresses lead to the other side, or why none
+    listener.py           the port, the key that it accepts, and the limit of its connections
     routes.py             which connection to the ROUTER each message came from
     wakeups.py            one file descriptor for the event loop, instead of one for each socket
-    diagnosis.py          the reason of a failed connection, from the events of its socket
     sockets.py            the options of all sockets
     curve.py              key pairs
     problems.py           the errors

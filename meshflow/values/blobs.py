@@ -35,8 +35,7 @@ from meshflow.values import handover
 from meshflow.values.exchange import Exchange
 from meshflow.values.large_values import Callback, LargeValues
 from meshflow.values.shelf import Shelf
-from meshflow.values.store_proxy import StoreProxy
-from meshflow.values.stored_values import Found, StoredValues
+from meshflow.values.stored_values import Found, StoredValues, StoreProxy
 from meshflow.values.ticket_port import AT_ONCE
 
 _AT_ONCE_BYTES = 256 * 1024 * 1024

@@ -1,36 +1,50 @@
 """Chooses the way of a large value into the store, and out of it.
 
 From `MIN_FILE_BYTES`, a node with the embedded store uses a file (`store/value_files.py`), and a node without the store
-lets such a node do this (`store_proxy.py`). If that is not possible, and for smaller values, they use requests.
+lets such a node do this, which fetches or sends the value as nodes exchange theirs (`StoreProxy`). If that is not
+possible, and for smaller values, they use requests.
 
 Invariant: no file is written while an older node uses the store directly, because it would take the value for lost.
 """
 
+import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 from meshflow.core.node import Node
 from meshflow.errors import MeshflowError
-from meshflow.ids import RunId, workflow_of
+from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import parts
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.store.store_thread import StoreThread
 from meshflow.store.value_files import MIN_FILE_BYTES
 from meshflow.system.memory_file import MemoryFile
+from meshflow.values.exchange import Exchange
 from meshflow.values.large_values import Callback, LargeValues
 from meshflow.values.shelf import Shelf
-from meshflow.values.store_proxy import StoreProxy
 
 Found = MemoryFile | Refused | None
 """A blob, or the reason why it cannot be read; None: it no longer exists."""
+
+_RETRY_S = 1.0
+"""The pause, in seconds, before the next search for a node with the store."""
+
+T = TypeVar("T", MemoryFile | None, bool)
 
 
 class StoredValues:
     """The large values in the store, as `node` reaches them. `max_sent_bytes` is the largest value for a message."""
 
     def __init__(
-        self, node: Node, storage: StoreThread, large: LargeValues, proxy: StoreProxy, shelf: Shelf, max_sent_bytes: int
+        self,
+        node: Node,
+        storage: StoreThread,
+        large: LargeValues,
+        proxy: "StoreProxy",
+        shelf: Shelf,
+        max_sent_bytes: int,
     ) -> None:
         self._node = node
         self._storage = storage
@@ -124,3 +138,42 @@ class StoredValues:
             then(Refused(f"there is no room for it: {problem}"))
         else:
             then(memory_file)
+
+
+class StoreProxy:
+    """The store, as `node` reaches it through an exchange."""
+
+    def __init__(self, node: Node, exchange: Exchange, loop: asyncio.AbstractEventLoop) -> None:
+        self._node = node
+        self._exchange = exchange
+        self._loop = loop
+
+    def put(self, run: RunId, key: str, then: Callable[[bool], None], *, must_wait: bool) -> None:
+        """Save a value from the shelf of this node in the store. `then` gets whether this succeeded. `must_wait`: for a
+        node with the store, if there is none that stays."""
+        self._ask(partial(self._exchange.offer_to_store, run, key), then, None if must_wait else partial(then, False))
+
+    def get(self, run: RunId, key: str, then: Callable[[MemoryFile | None], None], *, must_wait: bool) -> None:
+        """Get a value from the store. None: it is not there, or cannot be fetched. `must_wait`: as for `put`."""
+        self._ask(partial(self._exchange.fetch, run, key), then, None if must_wait else partial(then, None))
+
+    def _ask(
+        self,
+        ask: Callable[[NodeId, Callable[[T], None]], None],
+        then: Callable[[T], None],
+        give_up: Callable[[], None] | None,
+    ) -> None:
+        """Send a request to a node with the store. If this node leaves before it has answered, the next one gets the
+        request."""
+        store_nodes = [each.id for each in self._node.membership.alive() if each.has_store and not each.is_draining]
+        if not store_nodes:
+            self._loop.call_later(0 if give_up else _RETRY_S, give_up or partial(self._ask, ask, then, None))
+            return
+
+        def answered(outcome: T) -> None:
+            if outcome or any(each.id == store_nodes[0] for each in self._node.membership.alive()):
+                then(outcome)
+            else:
+                self._ask(ask, then, give_up)
+
+        ask(store_nodes[0], answered)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.network.connection_limit import ConnectionLimiter
+from meshflow.network.listener import ConnectionLimiter
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from meshflow.network.diagnosis import Diagnosis
+from meshflow.network.dealers import Diagnosis
 from meshflow.network.problems import (
     ConnectionLost,
     NobodyThere,

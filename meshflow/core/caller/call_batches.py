@@ -10,11 +10,13 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 
 import math
 from collections import deque
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from meshflow.core.dispatch.restriction import Avoided
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.profile import profile_key
+from meshflow.protocol.records import Value
 from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import Struct, field
 
@@ -244,3 +246,22 @@ class CallQueue(Struct, frozen=False):
             return 1
         count = min(MAX_CALLS, int(work_s / max(self._call_s, _SHORTEST_S)), self._limit)
         return max(1, min(count, -(-len(self.waiting) // (2 * max(1, slots)))))
+
+
+class SerializedBatch(Struct):
+    """The calls of a batch in the form in which a node gets them: fields of a `BatchJob`."""
+
+    arguments: tuple[bytes, ...]
+    code_data: bytes = b""
+    blobs: tuple[Value, ...] = ()
+
+
+Serializer = Callable[[Sequence[Call], NodeId], SerializedBatch]
+"""Serializes calls for a node. Raises OSError."""
+
+
+def serialize_whole(calls: Sequence[Call], node: NodeId) -> SerializedBatch:
+    """Calls that refer to no blob."""
+    return SerializedBatch(
+        tuple([call.data if isinstance(call.data, bytes) else call.data.flatten() for call in calls])
+    )

@@ -17,12 +17,11 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
-from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function, SerializedBatch, Serializer, serialize_whole
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults, HeldValue, old_nodes_error, too_large_error
-from meshflow.core.caller.serialized_batch import SerializedBatch, Serializer, serialize_whole
 from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings

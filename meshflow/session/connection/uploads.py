@@ -9,8 +9,7 @@ Invariants:
 from collections.abc import Sequence
 from weakref import WeakKeyDictionary
 
-from meshflow.core.caller.call_batches import Call
-from meshflow.core.caller.serialized_batch import SerializedBatch
+from meshflow.core.caller.call_batches import Call, SerializedBatch
 from meshflow.ids import NodeId, calls_of
 from meshflow.packing.references import INLINE_BYTES, Section, dump_references
 from meshflow.protocol.blob_messages import BlobsDone
