@@ -69,10 +69,10 @@ def test_oversized_job_is_sent_in_its_own_message() -> None:
 def test_obsolete_job_costs_no_credit() -> None:
     handing = Handing(dag("a b"))
     handing.fold.apply(ended(0))
-    handing.dispatcher.push([Waiting(RunId("gone/d:1"), 0)], "task", 9)
+    handing.dispatcher.push_tasks(RunId("gone/d:1"), [0], "task", 9)
     assert works(handing.hand(granted=3)) == [(["b"], ["code of b"], 0)]
-    handing.dispatcher.push([Waiting(RUN, 1)], "task", 0)
-    handing.dispatcher.push([Waiting(RunId("gone/d:1"), 1)], "task", 0)
+    handing.dispatcher.push_tasks(RUN, [1], "task", 0)
+    handing.dispatcher.push_tasks(RunId("gone/d:1"), [1], "task", 0)
     assert handing.dispatcher.assign(0.0)[0].jobs == (Waiting(RUN, 1), Waiting(RunId("gone/d:1"), 1))
 
 

@@ -24,7 +24,7 @@ def dispatcher(*members: Member, waiting: int = 0) -> Dispatcher:
     made = Dispatcher(SETTINGS, ME)
     made.set_members(members or (member(ANN), member(BOB)))
     for job in jobs(waiting):
-        made.push([job], "task", 0)
+        made.push_tasks(job.run, [job.task], "task", 0)
     return made
 
 
@@ -79,8 +79,8 @@ def test_node_gets_no_jobs_of_queue_it_does_not_serve() -> None:
 
 def test_reported_backlog_counts_only_queues_the_node_serves() -> None:
     made = dispatcher(member(ANN, queues=("task", "io", "empty")), waiting=2)
-    made.push([Waiting(RUN, 10)], "io", 0)
-    made.push([Waiting(RUN, 11)], "gpu", 0)
+    made.push_tasks(RUN, [10], "io", 0)
+    made.push_tasks(RUN, [11], "gpu", 0)
     made.demand(ANN, 1, 0, 0.0)
     assert made.assign(0.0) == [Allotment(ANN, jobs(1), backlog=2)]
 
@@ -92,7 +92,7 @@ def test_a_removed_job_is_not_handed_out() -> None:
     made.demand(ANN, 2, 0, 0.0)
     assert made.assign(0.0) == [Allotment(ANN, jobs(1, first=1), 0)]
     made.remove(jobs(1, first=1)[0])
-    made.push([Waiting(RUN, 7)], "io", 0)
+    made.push_tasks(RUN, [7], "io", 0)
     made.remove(Waiting(RUN, 7))
     assert made.waiting == {}
 
@@ -174,7 +174,7 @@ def test_offer_contains_per_node_share_rounded_up() -> None:
 
 def test_queues_are_offered_together() -> None:
     made = dispatcher(member(ANN, queues=("task", "io")), waiting=1)
-    made.push([Waiting(RUN, 10)], "io", 0)
+    made.push_tasks(RUN, [10], "io", 0)
     assert made.offers(0.0) == [(ANN, {"task": 1, "io": 1})]
 
 
@@ -198,7 +198,7 @@ def test_offers_per_job_do_not_depend_on_mesh_size() -> None:
         made = dispatcher(*(member(NodeId(str(number))) for number in range(count)))
         offered = 0
         for number in range(50):
-            made.push([Waiting(RUN, number)], "task", 0)
+            made.push_tasks(RUN, [number], "task", 0)
             offered += len(reported(made, number * 0.003))
         assert offered == 50 * SETTINGS.fanout
 
@@ -218,7 +218,7 @@ def test_offers_rotate_over_nodes_from_different_start_per_owner() -> None:
         made.set_members(nodes)
         seen: list[NodeId] = []
         for number in range(20):
-            made.push([Waiting(RUN, number)], "task", 0)
+            made.push_tasks(RUN, [number], "task", 0)
             seen += reported(made, number * 0.003)
         assert len(dict.fromkeys(seen)) == 40
         firsts.add(seen[0])
@@ -231,7 +231,7 @@ def test_a_queue_that_was_empty_in_between_is_offered_anew() -> None:
     made.remove(jobs(1)[0])
     assert made.deadline() == -math.inf
     assert (made.offers(0.1), made.deadline()) == ([(ANN, {"task": 0})], math.inf)
-    made.push([jobs(1)[0]], "task", 0)
+    made.push_tasks(RUN, [0], "task", 0)
     assert made.offers(0.2) == [(ANN, {"task": 1})]
 
 
@@ -247,13 +247,13 @@ def test_offer_is_not_withdrawn_if_new_jobs_arrive_immediately() -> None:
     made = dispatcher(waiting=1)
     assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.remove(jobs(1)[0])
-    made.push([Waiting(RUN, 7)], "task", 0)
+    made.push_tasks(RUN, [7], "task", 0)
     assert made.offers(0.001) == []
 
 
 def test_withdrawn_offer_includes_counts_of_other_queues() -> None:
     made = dispatcher(member(ANN, queues=("task", "io")), waiting=1)
-    made.push([Waiting(RUN, 10)], "io", 0)
+    made.push_tasks(RUN, [10], "io", 0)
     made.offers(0.0)
     made.remove(jobs(1)[0])
     assert made.offers(0.001) == [(ANN, {"io": 1, "task": 0})]
@@ -262,7 +262,7 @@ def test_withdrawn_offer_includes_counts_of_other_queues() -> None:
 def test_more_jobs_on_a_queue_that_was_offered_are_not_offered_again() -> None:
     made = dispatcher(member(ANN), waiting=1)
     made.offers(0.0)
-    made.push([Waiting(RUN, 10)], "task", 0)
+    made.push_tasks(RUN, [10], "task", 0)
     assert made.offers(0.1) == []
 
 
@@ -341,7 +341,7 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
         job = Waiting(RUN, number)
         match action:
             case "push" if job not in waiting:
-                made.push([job], name, number % 3)
+                made.push_tasks(job.run, [job.task], name, number % 3)
                 waiting[job] = name
             case "remove":
                 made.remove(job)
@@ -388,7 +388,7 @@ def on_two_hosts(bobs_build: int = BUILD) -> Dispatcher:
 
 def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes() -> None:
     made = on_two_hosts()
-    made.push(jobs(1), "task", 0, ANN, 25 * MB)
+    made.push_tasks(RUN, [0], "task", 0, ANN, home_bytes=25 * MB)
     made.demand(BOB, 1, 0, 0.0)
     assert made.assign(0.0) == made.assign(0.19) == []
     assert made.assign(0.2) == [Allotment(BOB, jobs(1), 0)]
@@ -396,7 +396,7 @@ def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes()
 
 def test_on_one_host_no_slot_waits_for_a_home() -> None:
     made = dispatcher()
-    made.push(jobs(1), "task", 0, ANN, 25 * MB)
+    made.push_tasks(RUN, [0], "task", 0, ANN, home_bytes=25 * MB)
     made.demand(BOB, 1, 0, 0.0)
     assert made.assign(0.0) == [Allotment(BOB, jobs(1), 0)]
     assert made.upcoming() == []
@@ -405,8 +405,8 @@ def test_on_one_host_no_slot_waits_for_a_home() -> None:
 @pytest.mark.parametrize("build", [BUILD, 8])
 def test_the_next_job_of_each_node_is_announced_once_unless_the_node_is_too_old(build: int) -> None:
     made = on_two_hosts(build)
-    made.push(jobs(2), "task", 0, ANN, 8 * MB)
-    made.push(jobs(2, first=2), "task", 0, BOB, 8 * MB)
+    made.push_tasks(RUN, [0, 1], "task", 0, ANN, home_bytes=8 * MB)
+    made.push_tasks(RUN, [2, 3], "task", 0, BOB, home_bytes=8 * MB)
     assert made.upcoming() == [(ANN, Waiting(RUN, 0)), (BOB, Waiting(RUN, 2))][: 1 + (build == BUILD)]
     made.demand(ANN, 1, 0, 0.0)
     made.assign(0.0)

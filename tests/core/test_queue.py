@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.core.dispatch.queue import JobQueue, Waiting
-from meshflow.ids import NO_NODE, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from tests.core.builders import ANN, BOB, RUN
 
 HOMES = (NO_NODE, ANN, BOB)
@@ -16,73 +16,77 @@ def jobs(count: int) -> list[Waiting]:
     return [Waiting(RUN, number) for number in range(count)]
 
 
+def pop(queue: JobQueue, taker: NodeId = NO_NODE) -> Waiting | None:
+    return next(iter(queue.pop_for([taker])), None)
+
+
 def test_larger_priority_goes_first_and_ties_go_first_in_first_out() -> None:
     queue = JobQueue()
     a, b, c, d = jobs(4)
     for job, priority in [(a, 0), (b, 5), (c, 0), (d, 5)]:
-        queue.push([job], priority)
-    assert [queue.pop() for _ in range(5)] == [b, d, a, c, None]
+        queue.push_tasks(job.run, [job.task], priority)
+    assert [pop(queue) for _ in range(5)] == [b, d, a, c, None]
 
 
 def test_a_job_that_is_queued_already_keeps_its_place() -> None:
     queue = JobQueue()
     a, b = jobs(2)
-    queue.push([a], 0)
-    queue.push([b], 0)
-    queue.push([a], 9)
+    queue.push_tasks(a.run, [a.task], 0)
+    queue.push_tasks(b.run, [b.task], 0)
+    queue.push_tasks(a.run, [a.task], 9)
     assert len(queue) == 2
-    assert [queue.pop(), queue.pop(), queue.pop()] == [a, b, None]
+    assert [pop(queue), pop(queue), pop(queue)] == [a, b, None]
 
 
 def test_removed_job_is_not_popped_and_remove_is_idempotent() -> None:
     queue = JobQueue()
     a, b = jobs(2)
-    queue.push([a], 0)
-    queue.push([b], 0)
+    queue.push_tasks(a.run, [a.task], 0)
+    queue.push_tasks(b.run, [b.task], 0)
     queue.remove(a)
     queue.remove(a)
     assert len(queue) == 1
-    assert [queue.pop(), queue.pop()] == [b, None]
+    assert [pop(queue), pop(queue)] == [b, None]
 
 
 def test_removed_and_repushed_job_is_popped_once_and_last() -> None:
     queue = JobQueue()
     a, b = jobs(2)
-    queue.push([a], 0)
-    queue.push([b], 0)
+    queue.push_tasks(a.run, [a.task], 0)
+    queue.push_tasks(b.run, [b.task], 0)
     queue.remove(a)
-    queue.push([a], 0)
-    assert [queue.pop(), queue.pop(), queue.pop()] == [b, a, None]
+    queue.push_tasks(a.run, [a.task], 0)
+    assert [pop(queue), pop(queue), pop(queue)] == [b, a, None]
 
 
 def test_removed_jobs_behind_stuck_job_do_not_leak() -> None:
     queue = JobQueue()
     stuck, *others = jobs(1001)
-    queue.push([stuck], 1)
+    queue.push_tasks(stuck.run, [stuck.task], 1)
     for job in others:
-        queue.push([job], 0)
+        queue.push_tasks(job.run, [job.task], 0)
         queue.remove(job)
     assert [len(line) for line in queue._lines_of(RUN)] == [1]
-    assert [queue.pop(), queue.pop()] == [stuck, None]
+    assert [pop(queue), pop(queue)] == [stuck, None]
 
 
 def test_node_gets_jobs_with_local_inputs_first_then_jobs_without_locality() -> None:
     queue = JobQueue()
     a, b, c, d = jobs(4)
     for job, home in [(a, ANN), (b, NO_NODE), (c, BOB), (d, ANN)]:
-        queue.push([job], 0, home)
+        queue.push_tasks(job.run, [job.task], 0, home)
     assert queue.homes() == {ANN: None, BOB: None}
-    assert [queue.pop(BOB), queue.pop(BOB), queue.pop(BOB), queue.pop(ANN), queue.pop(ANN)] == [c, b, a, d, None]
+    assert [pop(queue, BOB), pop(queue, BOB), pop(queue, BOB), pop(queue, ANN), pop(queue, ANN)] == [c, b, a, d, None]
     assert queue.homes() == {}
 
 
 def test_locality_does_not_starve_a_job() -> None:
     queue = JobQueue()
     stuck, *others = jobs(100)
-    queue.push([stuck], 0, ANN)
+    queue.push_tasks(stuck.run, [stuck.task], 0, ANN)
     for job in others:
-        queue.push([job], 0, BOB)
-    assert [queue.pop(BOB) for _ in range(33)][-1] == stuck
+        queue.push_tasks(job.run, [job.task], 0, BOB)
+    assert [pop(queue, BOB) for _ in range(33)][-1] == stuck
 
 
 ACTIONS = st.tuples(st.sampled_from(["push", "remove", "pop"]), st.integers(0, 9), st.integers(0, 3))
@@ -95,13 +99,13 @@ def test_each_job_is_popped_once_by_priority_for_any_locality(history: list[tupl
     for action, number, priority in history:
         job = Waiting(RUN, number)
         if action == "push":
-            queue.push([job], priority, rng.choice(HOMES))
+            queue.push_tasks(job.run, [job.task], priority, rng.choice(HOMES))
             there.setdefault(job, priority)
         elif action == "remove":
             queue.remove(job)
             there.pop(job, None)
         else:
-            found = queue.pop(rng.choice(HOMES))
+            found = pop(queue, rng.choice(HOMES))
             assert (found is None) == (not there)
             assert found is None or there.pop(found) >= max(there.values(), default=0)
 
@@ -114,7 +118,7 @@ def test_queue_matches_sorted_list_model(history: list[tuple[str, int, int]]) ->
         job = Waiting(RUN, number)
         match action:
             case "push":
-                queue.push([job], priority)
+                queue.push_tasks(job.run, [job.task], priority)
                 if job not in [each for _, _, each in model]:
                     model.append((-priority, count, job))
             case "remove":
@@ -122,7 +126,7 @@ def test_queue_matches_sorted_list_model(history: list[tuple[str, int, int]]) ->
                 model = [entry for entry in model if entry[2] != job]
             case _:
                 model.sort()
-                assert queue.pop() == (model.pop(0)[2] if model else None)
+                assert pop(queue) == (model.pop(0)[2] if model else None)
         assert len(queue) == len(model)
 
 

@@ -301,14 +301,6 @@ class Dispatcher:
         """As in `Member`. A node that is gone may be."""
         return member not in self._records or self._records[member].is_older
 
-    def push(
-        self, jobs: Sequence[Waiting], queue: str, priority: int, home: NodeId = NO_NODE, home_bytes: int = 0
-    ) -> None:
-        """Add jobs that wait for slots. They run best at their `home`, which has `home_bytes` of the large inputs of
-        each. Without a home, these bytes are on no node."""
-        for job in jobs:
-            self.push_tasks(job.run, (job.task,), queue, priority, home, home_bytes=home_bytes)
-
     def push_tasks(
         self,
         run: RunId,
@@ -322,7 +314,9 @@ class Dispatcher:
         is_first: bool = False,
         ranks: Ranks | None = None,
     ) -> None:
-        """The same for any number of tasks of one run. `is_first`: they go before its other tasks of this priority."""
+        """Add tasks of one run that wait for slots. They run best at their `home`, which has `home_bytes` of the large
+        inputs of each. Without a home, these bytes are on no node. `is_first`: they go before the run's other tasks of
+        this priority."""
         home = home if queue in self._queues.get(home, ()) else NO_NODE
         if needs:
             jobs = self.with_needs.line_for(run, tasks, queue, priority, needs)

@@ -100,11 +100,6 @@ class JobQueue:
     def _lines_of(self, run: RunId) -> list[RunQueue]:
         return list(self._lines.get(run, {}).values())
 
-    def push(self, jobs: Iterable[Waiting], priority: int, home: NodeId = NO_NODE, home_bytes: int = 0) -> None:
-        """Add `jobs`. Jobs that are already in the queue keep their places."""
-        for job in jobs:
-            self.push_tasks(job.run, (job.task,), priority, home, home_bytes)
-
     def push_tasks(
         self,
         run: RunId,
@@ -116,7 +111,8 @@ class JobQueue:
         is_first: bool = False,
         ranks: Ranks | None = None,
     ) -> None:
-        """Add any number of tasks of one run. `is_first`: before its other tasks, even if they already wait."""
+        """Add any number of tasks of one run. Those that already wait keep their places, unless `is_first` puts them
+        before its other tasks."""
         for other in () if is_first else self._lines_of(run):
             if not other.front.keys().isdisjoint(tasks):
                 tasks = [task for task in tasks if task not in other.front]
@@ -177,10 +173,6 @@ class JobQueue:
     def upcoming(self, run: RunId, slots: Callable[[NodeId], int]) -> list[tuple[NodeId, Waiting]]:
         """As `RunQueue.upcoming`."""
         return [(node, Waiting(run, task)) for line in self._lines_of(run) for node, task in line.upcoming(slots)]
-
-    def pop(self, taker: NodeId = NO_NODE) -> Waiting | None:
-        """The next job for `taker`, or None if none waits."""
-        return next(iter(self.pop_for((taker,))), None)
 
     def pop_for(
         self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0, free_slots: Free | None = None
