@@ -70,6 +70,8 @@ _ROOMS = (
         "run_view:run timeline troubles:nodes",
     ),
     ("config", "config", "aliases:document"),
+    ("environments", "environments", "activation:builds"),
+    ("machines.doctor", "machines.doctor", "recent_runs:checkup"),
     ("containers", "containers", "endings:running leftovers:running"),
     (
         "core",
@@ -81,12 +83,13 @@ _ROOMS = (
     (
         "core",
         "core.membership",
-        "beliefs gossip health:beliefs membership_settings probing:probes rotation seeds:membership suspicion view",
+        "beliefs gossip health:beliefs membership_settings probing:probes rotation:neighbours seeds:membership "
+        "suspicion view",
     ),
     (
         "core",
         "core.owner",
-        "agenda claims dagowner definitions handing:batches handouts:active_attempts held_files:blob_tracker inquiry "
+        "agenda claims dagowner definitions handing:owner handouts:active_attempts held_files:blob_tracker inquiry "
         "jobs large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
         "stopping:stop_notices tally:dagowner workflowowner",
     ),
@@ -110,17 +113,17 @@ _ROOMS = (
         "messages records requests",
     ),
     ("core.caller", "core.caller", "turns:waiting_calls"),
-    ("core.membership", "core.membership", "health:beliefs seeds:membership"),
-    ("core.owner", "core.owner", "births:admission handouts:active_attempts tally:dagowner"),
+    ("core.membership", "core.membership", "health:beliefs rotation:neighbours seeds:membership"),
+    ("core.owner", "core.owner", "batches:owner births:admission handouts:active_attempts tally:dagowner"),
     ("core.worker", "core.worker", "assignments:held_jobs codes:worker lent_slots:signals searches:worker"),
     ("flows", "client", "named:resolver"),
-    ("flows", "flows", "failed_flow:flow_task mapped_files:mapped_parameter"),
+    ("flows", "flows", "failed_flow:flow_task mapped_files:mapped_parameter stopping:flow_task"),
     ("keyspace", "config", "policies:eviction"),
     (
         "keyspace",
         "keyspace",
         "handing:undo inline:resp monitor:engine observing:engine pausing:pause scans:database script_calls:engine "
-        "script_watch:keeper scripting:lua snapshots:saver waiting:waiters",
+        "script_watch:keeper scripting:lua snapshots:saver waiters:engine waiting:engine",
     ),
     ("keyspace", "keyspace.cluster", "places:slots"),
     ("keyspace", "keyspace.commands", "expiry:strings"),
@@ -130,7 +133,7 @@ _ROOMS = (
         "keyspace.cluster",
         "keyspace.cluster",
         "council:coordinator endings:member follower:replica following:replica front:forwarder fronting:forwarder "
-        "holdings:replica leading:leader outgoing:outbox spans:slots",
+        "holdings:replica leading:leader outbox:member outgoing:member spans:slots",
     ),
     (
         "keyspace.commands",
@@ -212,10 +215,14 @@ _ROOMS = (
         "line:client_connection node:transport pieces:transport problems routes settings:limits sockets wakeups "
         "zap:listener",
     ),
-    ("store", "store", "mongo_forms:mongo_encoding sqlite_turn:sqlite_lock"),
+    ("store", "store", "batch_jobs:host_file mongo_forms:mongo_encoding sqlite_turn:sqlite_lock"),
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group shell_syntax"),
     ("testing.chaos", "testing.chaos", "game:experiment"),
-    ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
+    (
+        "testing.sim",
+        "testing.sim",
+        "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady",
+    ),
     ("values", "system", "parcel:memory_file"),
     ("values", "values", "far_store:stored_values store_proxy:stored_values"),
     ("volumes", "volumes", "kept_files:file_cache made_files:output_files"),
@@ -274,12 +281,11 @@ _DEFINITIONS = {
     "core.notices": "Late:LongWait of_end:end_notice of_wait:wait_notice",
     "core.owner.active_attempts": "Handouts:ActiveAttempts",
     "core.owner.admission": "Birth:Admission birth_of:admit",
-    "core.owner.batches": "hand_out:dispatch_jobs",
     "core.owner.blob_tracker": "OwnedBlobs:BlobTracker",
     "core.owner.dagowner": "Tally:ProgressWriter",
     "core.owner.inquiry": "Inquiry:TakeoverInquiry",
     "core.owner.jobs": "Jobs:JobFactory Made:PreparedJob",
-    "core.owner.owner": "OwnedRuns:Owner",
+    "core.owner.owner": "OwnedRuns:Owner hand_out:dispatch_jobs",
     "core.owner.stop_notices": "told_to_stop:stop_messages",
     "core.reasons": "named:format_names",
     "core.retry.changes": "HANGS_ON:DOWNSTREAM Mended:Revision aligned:align_names hanging_on:downstream_of",
@@ -302,10 +308,9 @@ _DEFINITIONS = {
     "core.worker.pace": "usual_s:median_s",
     "core.worker.signals": "Call:PendingSignal Calls:PendingSignals WANT_SLOT:RECLAIM_SLOT",
     "core.worker.worker": "Codes:CodeCache Searches:OwnerLookups",
-    "flows.flow_task": "cancel_with:propagate_cancel note_failure:record_failure",
+    "flows.flow_task": "cancel_with:propagate_cancel ending_with:propagate_stop note_failure:record_failure",
     "flows.result_removal": "take_out_results:remove_result_records",
     "flows.running": "asked:run_arguments",
-    "flows.stopping": "ending_with:propagate_stop",
     "flowserv.template": "SHOWN_ONLY:DISPLAY_SECTIONS",
     "interpreter.byte_code": "reads_texts:reads_documentation texts_of:documentation_of",
     "interpreter.import_hooks": "has_been_imported:run_import_hooks",
@@ -318,8 +323,7 @@ _DEFINITIONS = {
     ),
     "keyspace.cluster.forwarder": "Front:Forwarder Fronting:Forwarder",
     "keyspace.cluster.layouts": "is_spread:is_sharded",
-    "keyspace.cluster.member": "Endings:DeliveryReporter",
-    "keyspace.cluster.outbox": "Outgoing:Outbox",
+    "keyspace.cluster.member": "Endings:DeliveryReporter Outgoing:Outbox",
     "keyspace.cluster.replica": "Copy:FollowerCopy Holdings:Replica Tell:SendData",
     "keyspace.cluster.shard": "Incoming:ShardReceiver take_keys:move_keys",
     "keyspace.commands.lists": "take:pop_elements",

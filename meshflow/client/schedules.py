@@ -30,8 +30,8 @@ from meshflow.ids import RunId, new_run_id
 from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, as_schedule
-from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, WatchStatus
 from meshflow.protocol.graph import Placement
+from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, WatchStatus
 from meshflow.protocol.requests import (
     CreateRun,
     GetBlob,

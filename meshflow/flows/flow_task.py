@@ -12,8 +12,13 @@ For the third invariant, a task records its failure in the document of the run, 
 poll only while a flow has failed and others continue.
 """
 
+import os
+import select
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from threading import Thread
 from typing import Any
 
 from meshflow.dependencies.observer import observer
@@ -22,7 +27,6 @@ from meshflow.flows.errors import FlowFailedError, TaskNotInFlowError
 from meshflow.flows.flow_results import mapped_value
 from meshflow.flows.plan import Plan, Step
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.flows.stopping import CANCELLED, pause, propagate_stop
 from meshflow.ids import RunId, flow_run_id
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument, DataStoreDocumentSection
@@ -39,6 +43,7 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import GetBlob, LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.connection.task_slot import released_slot
 from meshflow.session.runs.creation import creation_requests
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.placement import placed_like
@@ -200,3 +205,45 @@ def wait_for_others(client: Session, plan: Plan, store: DataStoreDocument, signa
         failed = store.get(f"failed_flows.{run}", [], section=_META)
         if not plan.pending(ended, failed) or pause(signal, _POLL_S):
             return
+
+
+# --- a task that is asked to stop ends its wait ---
+
+CANCELLED = "the run of flows was cancelled"
+"""The reason for the end of the flows in a cancelled run of flows."""
+
+
+@contextmanager
+def propagate_stop(signal: TaskSignal, client: Session, parent_run: RunId, run: RunHandle) -> Iterator[None]:
+    """A context in which `run` ends as soon as the task with `signal` is asked to stop. `run` ends in the same way as
+    `parent_run`, the run that contains it."""
+    fileno = signal.stop_fileno()
+    if fileno is None:
+        yield
+        return
+    reader, writer = os.pipe()
+
+    def watch() -> None:
+        ready, _, _ = select.select([fileno, reader], [], [])
+        if fileno in ready:
+            if client.load(parent_run).stop is Stop.CANCEL:
+                run.cancel(CANCELLED)
+            else:
+                run.stop("the run of flows was stopped")
+
+    watcher = Thread(target=watch, daemon=True)
+    watcher.start()
+    try:
+        yield
+    finally:
+        os.close(writer)
+        watcher.join()
+        os.close(reader)
+
+
+def pause(signal: TaskSignal, seconds: float) -> bool:
+    """Wait for this time without using the slot, or until the task is asked to stop. Returns whether it was asked."""
+    fileno = signal.stop_fileno()
+    with released_slot():
+        ready, _, _ = select.select([] if fileno is None else [fileno], [], [], seconds)
+    return bool(ready)

@@ -20,6 +20,7 @@ from meshflow.keyspace.cluster import ballots, layouts
 from meshflow.protocol import wire
 from meshflow.protocol.keyspace_messages import AskAccept, AskVote, Keeper, Layout, VoterMemory
 from meshflow.store.host_file import own_file
+from meshflow.system.durable_files import replace_file
 
 _NAME_BYTES = 8
 
@@ -123,14 +124,4 @@ class VoteFile:
             return None
 
     def _write(self, memory: VoterMemory) -> None:
-        temporary = self._path.with_suffix(".new")
-        with open(temporary, "wb") as file:
-            file.write(self.name.encode() + b"\n" + wire.encode(memory))
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(temporary, self._path)
-        folder = os.open(self._path.parent, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        replace_file(self._path, self.name.encode() + b"\n" + wire.encode(memory))

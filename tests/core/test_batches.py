@@ -2,7 +2,7 @@
 
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.agenda import Agenda
-from meshflow.core.owner.batches import dispatch_jobs
+from meshflow.core.owner.owner import dispatch_jobs
 from meshflow.ids import RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.graph import DagSpec

@@ -2,7 +2,7 @@
 
 import random
 
-from meshflow.core.membership.rotation import Rotation
+from meshflow.core.membership.neighbours import Rotation
 from meshflow.ids import NodeId
 
 PEERS = [NodeId(f"n{number}") for number in range(10)]

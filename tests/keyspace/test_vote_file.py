@@ -3,6 +3,7 @@
 import os
 import signal
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,11 +53,11 @@ def test_different_folders_are_different_voters(tmp_path: Path) -> None:
     assert VoteFile(tmp_path / "a").name != VoteFile(tmp_path / "b").name
 
 
-def test_no_vote_is_cast_if_it_cannot_be_persisted(tmp_path: Path) -> None:
+def test_no_vote_is_cast_if_it_cannot_be_persisted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     voter = VoteFile(tmp_path)
-    (tmp_path / "keyspace.new").mkdir()  # In the way of the file that is written first.
-    assert voter.vote(AskVote(layout(1), TWO)) is None
-    (tmp_path / "keyspace.new").rmdir()
+    with monkeypatch.context() as patched:
+        patched.setattr("os.fsync", Mock(side_effect=OSError("the disk is full")))
+        assert voter.vote(AskVote(layout(1), TWO)) is None
     assert voter.vote(AskVote(layout(1), ONE)) == Vote(voter.name, 2, ONE)
 
 

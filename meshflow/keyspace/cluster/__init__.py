@@ -10,7 +10,6 @@
     leader.py       the leader: it informs its followers, and waits for them
     forwarder.py    forwards requests of this keeper's clients to the leader
     sessions.py     requests of clients that are connected to other keepers, their *gateways*
-    outbox.py       the messages of one turn
     slots.py        the hash slots of keys
 
 This package is pure: its input is messages, the time and requests, its output messages and answers.

@@ -11,31 +11,38 @@ import random
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeVar
 
 from meshflow.client.pools import pools_of
 from meshflow.config.settings import SSH_PREFIX, Settings
 from meshflow.core import findings
 from meshflow.core.findings import Finding, Route, Site, Use
+from meshflow.dependencies.check import ON_VOLUMES
 from meshflow.environments import installer
 from meshflow.errors import MeshflowError, PeerError
+from meshflow.ids import dag_run_name, workflow_of
 from meshflow.machines import environment, node_process
 from meshflow.machines.doctor import inspector, ports, relay
-from meshflow.machines.doctor.recent_runs import recent_uses
 from meshflow.machines.ssh import find_environment
 from meshflow.network import remote_host
 from meshflow.network.private import runtime_location, state_location
 from meshflow.network.problems import WrongKey
 from meshflow.network.ssh import SshError, SshSession, check_host, prompts_in_turn
 from meshflow.node import inspectors
+from meshflow.pickling.pickler import load_restricted
+from meshflow.protocol import wire
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.dependencies import Kind, decode
+from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.records import RunRecord, TaskEnded
 from meshflow.protocol.replicas import ReplicaState
+from meshflow.protocol.requests import GetBlob, ListRuns, ReadLog, Request
 from meshflow.protocol.structs import Struct, from_line, to_line
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
@@ -398,3 +405,55 @@ class _NodeLink:
     def close(self) -> None:
         if self._lock.acquire(blocking=False):
             self._link.close()
+
+
+# --- what the latest runs have used that their nodes must have: folders as volumes, and installed packages ---
+
+_RUN_COUNT = 20
+_DAG_COUNT = 5
+_LOG_BYTES = 256 * 1024
+"""The beginning of a log shows what its tasks use."""
+
+
+def recent_uses(mesh: Mesh) -> list[Use]:
+    """The uses of the newest run of each workflow among the last runs.
+
+    Raises:
+        NoMesh, StoreUnavailable: the mesh or its store did not answer.
+    """
+    newest = {each.workflow: each for each in reversed(_ask(mesh, ListRuns(workflows_only=True, limit=_RUN_COUNT)))}
+    dags = [dag for each in newest.values() for dag in _ask(mesh, ListRuns(parent=each.run, limit=_DAG_COUNT))]
+    return list(dict.fromkeys(use for dag in dags for use in _uses(mesh, dag)))
+
+
+def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
+    batches = _ask(mesh, ReadLog(dag.run, 0, _LOG_BYTES))
+    ends = [entry for batch in batches for entry in batch.entries if isinstance(entry, TaskEnded)]
+    if not any(end.dependencies for end in ends):
+        return
+    if not (definition := _ask(mesh, GetBlob(workflow_of(dag.run), f"dag/{dag_run_name(dag.run).rpartition(':')[0]}"))):
+        return
+    tasks = list(wire.decode(DagDefinition, definition).spec.tasks)
+    for end in ends:
+        if end.task >= len(tasks):
+            continue
+        task = tasks[end.task]
+        tasks += [task] * len(end.rows or ())
+        for each in decode(end.dependencies).dependencies if end.dependencies else ():
+            if each.kind is Kind.PACKAGE and not each.detail:
+                yield Use(dag.workflow, task.queue, task.needs, module=each.name)
+            elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)):
+                yield Use(dag.workflow, task.queue, task.needs, folder=folder)
+
+
+@cache
+def _folder_of(volume: str) -> str:
+    """The path of a volume in a record; empty: it is on a server."""
+    with suppress(ValueError):
+        url = str(load_restricted(bytes.fromhex(volume))[1]).removeprefix("file://")
+        return url if url.startswith("/") else ""
+    return ""
+
+
+def _ask(mesh: Mesh, request: Request) -> Any:
+    return mesh.perform([request])[0]
