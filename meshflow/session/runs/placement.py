@@ -68,7 +68,7 @@ def refuse_older_nodes(mesh: Mesh, options: str) -> None:
     """Raises:
     UsageError: some nodes do not know these options.
     """
-    if old := ", ".join(each.member.name for each in mesh.nodes() if each.member.is_older):
+    if old := ", ".join(each.name for each in mesh.living() if each.is_older):
         raise UsageError(f"older nodes would ignore {options}; upgrade {old}")
 
 
