@@ -19,7 +19,7 @@ from urllib.parse import unquote, urlsplit
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.named_files import NamedFiles
-from meshflow.dependencies.paths import CodeVersion, dependency_name
+from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, dependency_name
 from meshflow.dependencies.recording import Recording
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
@@ -71,6 +71,20 @@ def on_rename(recording: Recording, frame: FrameType | None, source: object, tar
             on_change(recording, frame, path, folder)
 
 
+def on_new_link(recording: Recording, frame: FrameType | None, target: Any, link: Any, *folders: object) -> None:
+    """A link is made. Paths in a working folder do not count, so there its target does."""
+    on_change(recording, frame, link, folders[-1])
+    path = os.path.abspath(os.fsdecode(link))
+    if WORKING_FOLDER not in path or not frames.is_observed(frame):
+        return
+    start = os.path.dirname(path) if len(folders) == 1 else ""  # That of a symbolic link, or of a hard one.
+    if absolute := _absolute(recording, os.path.join(start, os.fsdecode(target))):
+        if states.kind_of(states.status_of(absolute)) == dependencies.FOLDER:
+            recording.watch_folder(absolute)
+        else:
+            recording.add_read(absolute)
+
+
 def on_pattern(recording: Recording, frame: FrameType | None, *arguments: object) -> None:
     """A search by a pattern begins."""
     pattern = os.fsdecode(next(each for each in reversed(arguments) if isinstance(each, str | bytes | PurePath)))
@@ -113,6 +127,13 @@ def on_status(recording: Recording, frame: FrameType | None, path: object) -> No
             recording.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
             if frames.is_library(caller):
                 record_path(recording, absolute)
+
+
+def on_access(recording: Recording, frame: FrameType | None, path: object) -> None:
+    """The task asks whether it may use a path."""
+    is_users = not frames.is_library(frame) and not frames.module_of(frame).startswith("meshflow.")
+    if is_users and (absolute := _absolute(recording, path)):
+        recording.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
 
 
 def on_getcwd(recording: Recording, frame: FrameType | None) -> None:

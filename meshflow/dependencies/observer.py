@@ -122,6 +122,7 @@ class Observer:
             "open": file_events.on_open,
             "os.chdir": file_events.on_chdir,
             "os.rename": file_events.on_rename,
+            **dict.fromkeys(("os.symlink", "os.link"), file_events.on_new_link),
             "os.fork": self._on_fork,
             "os.system": lambda recording, frame, text: file_events.on_command(
                 recording, frame, "sh", ["sh", "-c", text], None, None
@@ -142,11 +143,13 @@ class Observer:
             ("stat", file_events.on_status),
             ("lstat", file_events.on_status),
             ("readlink", file_events.on_link),
+            ("access", file_events.on_access),
         ):
             original = getattr(os, name)
             setattr(os, name, wrapped := self._wrap(original, handler, "os"))
-            for tracker in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-                tracker |= {wrapped} if original in tracker else set()
+            for tracker in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+                if original in tracker:
+                    tracker.add(wrapped)
         importlib.util.find_spec = self._wrap(importlib.util.find_spec, self._on_find_spec, "importlib.util")
         os.getcwd = self._wrap(os.getcwd, file_events.on_getcwd, "os")
         os.fsencode = self._wrap(os.fsencode, file_events.on_library_path, "os")

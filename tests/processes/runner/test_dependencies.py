@@ -84,3 +84,16 @@ def test_folder_over_file_limit_is_recorded_as_unknown_dependency(tmp_path: Path
     (attempt := recording.Recording()).watch_folder(str(tmp_path))
     (found,) = attempt.dependencies(attempt.events, CodeVersion(), bool)
     assert (found.kind, found.name) == (Kind.UNKNOWN, f"{tmp_path} has more than 10 files")
+
+
+@pytest.mark.parametrize("link", ["symlink", "link"])
+def test_the_target_of_a_link_in_a_working_folder_counts(single: SupervisorBench, tmp_path: Path, link: str) -> None:
+    (folder := tmp_path / "meshflow-step-a").mkdir()
+    (tmp_path / "reference").write_text("old")
+    target, name = f"{tmp_path}/reference", f"{folder}/near"
+    assert files(recorded(single, lambda: getattr(os, link)(target, name)), tmp_path) == [(Kind.READ, "reference")]
+
+
+def test_a_question_for_access_counts(single: SupervisorBench, tmp_path: Path) -> None:
+    path = f"{tmp_path}/mask"
+    assert files(recorded(single, lambda: os.access(path, os.R_OK)), tmp_path) == [(Kind.EXISTS, "mask")]
