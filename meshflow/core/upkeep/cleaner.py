@@ -9,13 +9,14 @@ Invariants:
 2. The memory does not grow with the store, except for one count per workflow.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 
-from meshflow.core.upkeep.code import UnusedCode
+from meshflow.core.upkeep.code import Steps, find_unused
 from meshflow.core.upkeep.result_generations import outdated
 from meshflow.ids import RunId
 from meshflow.protocol import catalog
-from meshflow.protocol.catalog import GENERATIONS
+from meshflow.protocol.catalog import GENERATIONS, SNAPSHOTS
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, RemoveNodes, RemoveOrphans, RemoveRun, Request, Sweep, Swept
 from meshflow.protocol.structs import Struct
@@ -61,93 +62,76 @@ class Cleaner:
         """The number of nodes that were removed from the list."""
         self.row_count = 0
         self.size_bytes = 0
-        self._rules = [rule for rule in rules if (rule.ended_before, rule.keep) != (None, None)]
-        self._wall_at = wall_at
-        self._is_dry = is_dry
-        self._clears_cache = clears_cache
-        self._pending: tuple[Request, ...] = ()
-        self._seen: dict[str, int] = {}
-        """For each workflow, the number of checked runs for the current rule."""
-        self._code: UnusedCode | None = None
-        """None: the cleaning is still checking runs."""
-        self._next = self._first_page()
+        self._removable: list[RunRecord] = []
+        self._steps = self._clean(rules, wall_at, is_dry, clears_cache)
+        self._next = next(self._steps, ())
 
     def requests(self) -> tuple[Request, ...]:
         """The next requests to the store; empty when the cleaning has ended."""
-        self._pending, self._next = self._next, ()
-        return self._pending
+        return self._next
 
     def answered(self, answers: Sequence[object]) -> list[RunRecord]:
         """Process the answers to `requests`. Returns the runs of this step that may be removed."""
-        removable: list[RunRecord] = []
-        for request, answer in zip(self._pending, answers, strict=True):
-            match request:
-                case RemoveRun():
-                    self.run_count += answer is True and self._code is None
-                case ListRuns() if request == GENERATIONS.all():
-                    self._next = self._after_runs(answer)
-                case ListRuns() if self._code is not None:
-                    self._next = self._code.answered(answer)
-                    if self._code.is_done:
-                        self._next = (*self._next, *self._orphans(""))
-                case ListRuns():
-                    removable = self._page(answer)
-                case RemoveOrphans():
-                    self._next = self._orphans(answer) if isinstance(answer, str) and answer else (Sweep(),)
-                case RemoveNodes() if isinstance(answer, int):
-                    self.node_count += answer
-                case Sweep() if isinstance(answer, Swept):
-                    self.row_count += answer.row_count
-                    self.size_bytes += answer.size_bytes
-                    self._next = () if answer.is_done else (Sweep(),)
-                case _:
-                    pass
-        return removable
+        self._removable = []
+        try:
+            self._next = self._steps.send(answers)
+        except StopIteration:
+            self._next = ()
+        return self._removable
 
-    # --- runs ---
+    def _clean(self, rules: Sequence[Rule], wall_at: float, is_dry: bool, clears_cache: bool) -> Steps[None]:
+        """Removals need no step of their own: they are sent with the next question."""
+        removals: list[Request] = []
+        for rule in rules:
+            if (rule.ended_before, rule.keep) != (None, None):
+                removals = yield from self._apply(rule, removals, is_dry)
+        if is_dry:
+            return
+        generations = yield from self._remove_runs(removals, GENERATIONS.all())
+        gone = map(catalog.remove, outdated(generations, wall_at, is_all=clears_cache))
+        *_, node_count, snapshots = yield *gone, RemoveNodes(wall_at - NAMED_S), SNAPSHOTS.all()
+        self.node_count = node_count if isinstance(node_count, int) else 0
+        removals = yield from find_unused(snapshots, wall_at)
+        *_, after = yield *removals, RemoveOrphans(wall_at, wall_at - ORPHAN_S, "")
+        while isinstance(after, str) and after:
+            (after,) = yield (RemoveOrphans(wall_at, wall_at - ORPHAN_S, after),)
+        while isinstance(swept := (yield (Sweep(),))[0], Swept):
+            self.row_count += swept.row_count
+            self.size_bytes += swept.size_bytes
+            if swept.is_done:
+                break
 
-    def _first_page(self) -> tuple[Request, ...]:
-        """The first page of the next rule; after the last rule, the steps that follow the runs."""
-        if not self._rules:
-            return () if self._is_dry else (GENERATIONS.all(),)
-        self._seen = {}
-        rule = self._rules[0]
+    def _apply(self, rule: Rule, removals: list[Request], is_dry: bool) -> Steps[list[Request]]:
+        """Remove the runs that match a rule, page by page. Returns the removals of the last page, unsent."""
+        seen = Counter[str]()
         # No run ended before it was created. The newer ones only matter if they must be counted.
-        return (self._list(rule.ended_before if rule.keep is None else None),)
+        before = rule.ended_before if rule.keep is None else None
+        while True:
+            page = ListRuns(is_open=False, workflows_only=True, workflow=rule.workflow, limit=PAGE, before=before)
+            answer = yield from self._remove_runs(removals, page)
+            records = [each for each in answer if isinstance(each, RunRecord)] if isinstance(answer, tuple) else []
+            self._removable = [record for record in records if _is_removable(rule, record, seen)]
+            if is_dry:
+                self.run_count += len(self._removable)
+            else:
+                removals = [RemoveRun(RunId(record.run), rule.output_only) for record in self._removable]
+            if len(records) != PAGE:
+                return removals
+            before = records[-1].created_at
 
-    def _after_runs(self, generations: object) -> tuple[Request, ...]:
-        gone = outdated(generations, self._wall_at, is_all=self._clears_cache)
-        self._code = UnusedCode(self._wall_at)
-        return (*map(catalog.remove, gone), RemoveNodes(self._wall_at - NAMED_S), *self._code.requests())
+    def _remove_runs(self, removals: Sequence[Request], question: ListRuns) -> Steps[object]:
+        """Returns the answer to the question that goes with them."""
+        *removed, answer = yield *removals, question
+        self.run_count += sum(each is True for each in removed)
+        return answer
 
-    def _list(self, before: float | None) -> ListRuns:
-        workflow = self._rules[0].workflow
-        return ListRuns(is_open=False, workflows_only=True, workflow=workflow, limit=PAGE, before=before)
 
-    def _page(self, answer: object) -> list[RunRecord]:
-        records = [record for record in answer if isinstance(record, RunRecord)] if isinstance(answer, tuple) else []
-        rule = self._rules[0]
-        removable = [record for record in records if self._is_removable(rule, record)]
-        removals: list[Request] = [RemoveRun(RunId(record.run), rule.output_only) for record in removable]
-        if self._is_dry:
-            self.run_count += len(removable)
-            removals = []
-        if len(records) == PAGE:
-            self._next = (*removals, self._list(records[-1].created_at))
-        else:
-            del self._rules[0]
-            self._next = (*removals, *self._first_page())
-        return removable
-
-    def _is_removable(self, rule: Rule, record: RunRecord) -> bool:
-        if not record.state.is_final or (rule.states and record.state not in rule.states):
-            return False
-        newer_count = self._seen.get(record.workflow, 0)
-        self._seen[record.workflow] = newer_count + 1
-        if rule.keep is not None and newer_count < rule.keep:
-            return False
-        ended_at = record.created_at if record.ended_at is None else record.ended_at
-        return rule.ended_before is None or ended_at < rule.ended_before
-
-    def _orphans(self, after: str) -> tuple[Request, ...]:
-        return (RemoveOrphans(self._wall_at, self._wall_at - ORPHAN_S, after),)
+def _is_removable(rule: Rule, record: RunRecord, seen: Counter[str]) -> bool:
+    """`seen` counts the runs of each workflow, from the newest one."""
+    if not record.state.is_final or (rule.states and record.state not in rule.states):
+        return False
+    seen[record.workflow] += 1
+    if rule.keep is not None and seen[record.workflow] <= rule.keep:
+        return False
+    ended_at = record.created_at if record.ended_at is None else record.ended_at
+    return rule.ended_before is None or ended_at < rule.ended_before

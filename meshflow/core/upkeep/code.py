@@ -10,13 +10,19 @@ Invariants:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from typing import TypeVar
 
 from meshflow.ids import RunId
 from meshflow.protocol import catalog
-from meshflow.protocol.catalog import SCHEDULES, SNAPSHOTS, Entry
+from meshflow.protocol.catalog import SCHEDULES, SNAPSHOTS
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, PutBlob, Request
+
+T = TypeVar("T")
+
+Steps = Generator[tuple[Request, ...], Sequence[object], T]
+"""A part of a cleaning. It yields requests, and receives their answers."""
 
 FILES = "files"
 """The blob with all files, in the form of `sources/snapshot.py`."""
@@ -44,40 +50,24 @@ def save_requests(snapshot: str, files: bytes, digests: bytes, wall_at: float) -
     return [SNAPSHOTS.put(run, "code", None, wall_at, blobs=blobs)]
 
 
-class UnusedCode:
-    """Finds snapshots that no run uses, as a part of a cleaning that begins at `wall_at`."""
+def find_unused(snapshots: object, wall_at: float) -> Steps[list[Request]]:
+    """Returns the requests that remove the snapshots which nothing uses. `snapshots` is the store's list of them."""
+    old = [each for each in SNAPSHOTS.read(snapshots) if each.used_at < wall_at - UNUSED_S]
+    request = SCHEDULES.all()  # The schedules, and then the runs: the records of both name their snapshot.
+    while old:
+        (answer,) = yield (request,)
+        found: Sequence[RunRecord] = answer if isinstance(answer, tuple) else ()
+        needed = {record.snapshot for record in found}
+        old = [each for each in old if each.id not in needed]
+        if request.workflows_only and len(found) < _PAGE:
+            break
+        before = _next_page(found) if request.workflows_only else None
+        request = ListRuns(workflows_only=True, limit=_PAGE, before=before)
+    return [catalog.remove(each.id, each.used_at) for each in old]  # One that was marked in the meantime stays.
 
-    def __init__(self, wall_at: float) -> None:
-        self._wall_at = wall_at
-        self._old: list[Entry[None]] = []
-        """Snapshots without a recent note that they are in use."""
-        self._request = SNAPSHOTS.all()
-        self.is_done = False
 
-    def requests(self) -> tuple[Request, ...]:
-        """The first requests to the store."""
-        return (self._request,)
-
-    def answered(self, answer: object) -> tuple[Request, ...]:
-        """The next requests to the store, after its answer; empty at the end."""
-        if self._request == SNAPSHOTS.all():
-            self._old = [each for each in SNAPSHOTS.read(answer) if each.used_at < self._wall_at - UNUSED_S]
-            self._request = SCHEDULES.all()
-        else:  # The schedules, and then the runs: the records of both name their snapshot.
-            found: Sequence[RunRecord] = answer if isinstance(answer, tuple) else ()
-            needed = {record.snapshot for record in found}
-            self._old = [each for each in self._old if each.id not in needed]
-            self.is_done = self._request.workflows_only and len(found) < _PAGE
-            if self.is_done:  # A snapshot that was marked in the meantime stays.
-                return tuple(catalog.remove(each.id, each.used_at) for each in self._old)
-            self._request = ListRuns(workflows_only=True, limit=_PAGE, before=self._next_page(found))
-        self.is_done = not self._old
-        return () if self.is_done else (self._request,)
-
-    def _next_page(self, found: Sequence[RunRecord]) -> float | None:
-        """The start of the next page: the last record of this one, because more records may have been created at the
-        same time."""
-        if not self._request.workflows_only:
-            return None
-        first, last = found[0].created_at, found[-1].created_at
-        return last if first == last else math.nextafter(last, math.inf)
+def _next_page(found: Sequence[RunRecord]) -> float:
+    """The start of the next page: the last record of this one, because more records may have been created at the same
+    time."""
+    first, last = found[0].created_at, found[-1].created_at
+    return last if first == last else math.nextafter(last, math.inf)
