@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
 
+from meshflow.core.retry.history import Numbering
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
@@ -216,14 +217,12 @@ class Translation:
         that do."""
         places = {task.name: number for number, task in enumerate(new.tasks)}
         self._is_needed = bool(rerun or instances) or [task.name for task in old.tasks] != list(places)
-        self._old = old
+        self._old = Numbering(old)
         self._new = new
         self._rerun, self._instances = rerun, instances
         self._numbers = {number: places[task.name] for number, task in enumerate(old.tasks) if task.name in places}
         """The current numbers of the tasks and instances of the old run. Tasks that no longer exist are left out."""
-        self._old_count, self._new_count = len(old.tasks), len(new.tasks)
-        self._split: dict[int, range] = {}
-        """`{mapped task: its instances}`, in the old numbers."""
+        self._new_count = len(new.tasks)
         self.ran: dict[str, None] = {}
         """The names of instances that may run at most once, have run, and will be created again."""
 
@@ -251,7 +250,7 @@ class Translation:
 
     def _end(self, end: TaskEnded) -> Iterator[SingleEntry]:
         number = self._number(end.task)
-        if end.rows is not None and end.task not in self._split:
+        if end.rows is not None and end.task not in self._old.instances:
             self._add_instances(end.task, number, len(end.rows))
         if end.state in (State.FAILED, State.ABORTED) and not end.retry:
             yield StopAsked(Stop.STOP, end.state, "")  # Tasks that stop after this have not ended by themselves.
@@ -264,19 +263,17 @@ class Translation:
         yield end if number == end.task else replace(end, task=number)
 
     def _number(self, task: int) -> int | None:
-        if task not in self._numbers and task >= len(self._old.tasks):
-            self._note_ran(task)
+        if task not in self._numbers:
+            self._note_ran(*self._old.place(task))
         return self._numbers.get(task)
 
-    def _note_ran(self, instance: int) -> None:
-        for mapped, instances in self._split.items():
-            number = self._numbers.get(mapped)
-            if instance in instances and number is not None and self._new.tasks[number].at_most_once:
-                self.ran[instance_name(self._new.tasks[number].name, instance - instances.start)] = None
+    def _note_ran(self, mapped: int, index: int | None) -> None:
+        number = self._numbers.get(mapped)
+        if index is not None and number is not None and self._new.tasks[number].at_most_once:
+            self.ran[instance_name(self._new.tasks[number].name, index)] = None
 
     def _add_instances(self, mapped: int, number: int | None, count: int) -> None:
-        added = self._split[mapped] = range(self._old_count, self._old_count + count)
-        self._old_count += count
+        added = self._old.split(mapped, count)
         if number is not None and number not in self._rerun:
             self._numbers.update(zip(added, range(self._new_count, self._new_count + count), strict=True))
             self._new_count += count

@@ -12,15 +12,43 @@ _CUT_OFF = (State.LOST, State.CANCELLED)
 _NOTHING = dependencies.Record("", ())
 
 
-class History:
-    """Pass all entries of the log to `read`."""
+class Numbering:
+    """The numbers of the tasks of a dag run. Instances get the next free ones when their task is split."""
 
-    def __init__(self, dag_run: str, spec: DagSpec) -> None:
-        self._dag_run, self._spec = dag_run, spec
-        self._total_count = len(spec.tasks)
+    def __init__(self, spec: DagSpec) -> None:
+        self.spec = spec
+        self.total_count = len(spec.tasks)
+        """The number of tasks, including instances."""
         self.instances: dict[int, range] = {}
         """Those of each mapped task."""
         self._mapped: dict[int, int] = {}
+        """`{instance: its mapped task}`."""
+
+    def split(self, task: int, count: int) -> range:
+        """Add the instances of a mapped task."""
+        added = self.instances[task] = range(self.total_count, self.total_count + count)
+        self.total_count += count
+        self._mapped.update(dict.fromkeys(added, task))
+        return added
+
+    def place(self, task: int) -> tuple[int, int | None]:
+        """The task and None; for an instance, its mapped task and the number of the instance."""
+        mapped = self._mapped.get(task)
+        return (task, None) if mapped is None else (mapped, task - self.instances[mapped].start)
+
+    def name(self, task: int) -> str:
+        """The name of a task or instance."""
+        mapped, index = self.place(task)
+        name = self.spec.tasks[mapped].name
+        return name if index is None else instance_name(name, index)
+
+
+class History(Numbering):
+    """Pass all entries of the log to `read`."""
+
+    def __init__(self, dag_run: str, spec: DagSpec) -> None:
+        super().__init__(spec)
+        self._dag_run = dag_run
         self.following: dict[int, None] = {}
         """The mapped tasks whose instances follow those of their parents."""
         self.limited: dict[int, None] = {}
@@ -51,10 +79,9 @@ class History:
         if entry.limit is not None:
             self.limited[entry.task] = None
         if entry.rows is not None and entry.task not in self.instances:
-            added = self.instances[entry.task] = range(self._total_count, self._total_count + len(entry.rows))
-            self._total_count += len(added)
-            self._mapped.update(dict.fromkeys(added, entry.task))
-            self.following.update({entry.task: None} if entry.follows else {})
+            self.split(entry.task, len(entry.rows))
+            if entry.follows:
+                self.following[entry.task] = None
         is_returned = entry.state is State.CANCELLED and entry.retry  # It has not started.
         is_cut_off = entry.state in _CUT_OFF and entry.attempt > 0 and not is_returned and not entry.dependencies
         is_unobserved = is_cut_off or entry.dependencies == dependencies.UNKNOWN
@@ -70,7 +97,7 @@ class History:
         if not self._is_troubled or end.state is State.SKIPPED:
             return
         task, index = self.place(end.task)
-        is_unsplit = self._spec.tasks[task].splits is not None and end.rows is None and task not in self.instances
+        is_unsplit = self.spec.tasks[task].splits is not None and end.rows is None and task not in self.instances
         if end.state is not State.COMPLETED or is_unsplit:
             self._missing[task] = None
         elif index is None and self._missing:
@@ -82,8 +109,8 @@ class History:
 
     def incomplete(self) -> Iterator[int]:
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
-        for parent, child, _ in self._spec.edges if self._completed_late else ():
-            follows = child in self.following and self._spec.tasks[parent].name in self._spec.tasks[child].follows
+        for parent, child, _ in self.spec.edges if self._completed_late else ():
+            follows = child in self.following and self.spec.tasks[parent].name in self.spec.tasks[child].follows
             if parent in self._missing and child in self._completed_late and not follows:
                 yield child
 
@@ -94,14 +121,3 @@ class History:
             yield RecordedAttempt(
                 self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
             )
-
-    def place(self, task: int) -> tuple[int, int | None]:
-        """The task and None; for an instance, its mapped task and the number of the instance."""
-        mapped = self._mapped.get(task)
-        return (task, None) if mapped is None else (mapped, task - self.instances[mapped].start)
-
-    def name(self, task: int) -> str:
-        """The name of a task or instance."""
-        mapped, index = self.place(task)
-        name = self._spec.tasks[mapped].name
-        return name if index is None else instance_name(name, index)

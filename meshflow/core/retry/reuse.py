@@ -14,20 +14,19 @@ Invariants:
 
 from collections.abc import Collection, Iterable, Sequence
 
+from meshflow.core.retry.history import Numbering
 from meshflow.core.run.rows import whole
-from meshflow.protocol.graph import DagSpec, instance_name
+from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
 
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 
 
-class PreviousDag:
+class PreviousDag(Numbering):
     """One dag run that has ended. Pass all entries of its log to `read` before using the other methods."""
 
     def __init__(self, spec: DagSpec) -> None:
-        self.spec = spec
-        self.total_count = len(spec.tasks)
-        """The number of tasks, including instances."""
+        super().__init__(spec)
         self._read_count = 0
         self._kept: dict[int, State] = {}
         """The final states of the tasks that keep their ends."""
@@ -36,9 +35,6 @@ class PreviousDag:
         self._blobs: dict[int, Value] = {}
         self._row_blobs: dict[int, Value] = {}
         """The values that instances get from the split lists, if they are in blobs."""
-        self._instances: dict[int, range] = {}
-        self._mapped: dict[int, int] = {}
-        """`{instance: its mapped task}`."""
         self._followed: dict[int, list[int]] = {}
         """`{mapped task: the parents whose instances its own follow}`."""
         self._in_flight: dict[int, int] = {}
@@ -69,7 +65,7 @@ class PreviousDag:
                 self._end(entry)
             case ValuesLost(tasks=tasks):
                 # A task that is split again keeps its first end. Its rows are gone if an instance needs them.
-                for task in [task for task in tasks if task not in self._instances]:
+                for task in [task for task in tasks if task not in self.instances]:
                     self._kept.pop(task, None)
                     self._blobs.pop(task, None)
             case StopAsked():
@@ -94,19 +90,14 @@ class PreviousDag:
             if end.value.blob:
                 self._blobs[end.task] = end.value
             if end.rows is not None:
-                self._split(end.task, end.rows)
+                rows = zip(self.split(end.task, len(end.rows)), end.rows, strict=True)
+                self._row_blobs.update((instance, row) for instance, row in rows if row.blob)
             if end.follows:
                 names, parents = self.spec.tasks[end.task].follows, self._parents.get(end.task, ())
                 self._followed[end.task] = [
-                    each for each in parents if self._instances.get(each) and self.spec.tasks[each].name in names
+                    each for each in parents if self.instances.get(each) and self.spec.tasks[each].name in names
                 ]
         self._is_stopping |= end.state in _ENDS_RUN
-
-    def _split(self, task: int, rows: Sequence[Value]) -> None:
-        added = self._instances[task] = range(self.total_count, self.total_count + len(rows))
-        self.total_count += len(rows)
-        self._mapped.update(dict.fromkeys(added, task))
-        self._row_blobs.update((instance, row) for instance, row in zip(added, rows, strict=True) if row.blob)
 
     def refuse(self, task: int) -> None:
         """The task was refused a dag run that it had requested, so it runs again. Must be called after the log was
@@ -123,7 +114,7 @@ class PreviousDag:
     @property
     def kept_count(self) -> int:
         """The number of these, in which a mapped task counts as its instances."""
-        return sum(not self._instances.get(task) for task in self.kept)
+        return sum(not self.instances.get(task) for task in self.kept)
 
     @property
     def other_blobs(self) -> tuple[Value, ...]:
@@ -152,21 +143,9 @@ class PreviousDag:
         children = self._children.get(self._mapped.get(task, task), ())
         return [child for child in children if self._kept.get(child) is State.COMPLETED and child not in self._followed]
 
-    def name(self, task: int) -> str:
-        """The name of a task or instance."""
-        mapped = self._mapped.get(task)
-        if mapped is None:
-            return self.spec.tasks[task].name
-        return instance_name(self.spec.tasks[mapped].name, task - self._instances[mapped].start)
-
     def keeps(self, end: TaskEnded, place: int) -> bool:
         """Whether a task keeps this end. `place` is the position of the entry in the log, counted from 0."""
         return end.task in self._kept and self._places[end.task] == place
-
-    def place(self, task: int) -> tuple[int, int | None]:
-        """The task and None; for an instance, its mapped task and the number of the instance."""
-        mapped = self._mapped.get(task)
-        return (task, None) if mapped is None else (mapped, task - self._instances[mapped].start)
 
     def open(self, gone: Collection[int] | None = None) -> dict[str, tuple[int, Value]]:
         """Mark the tasks whose values are `gone` to run again; None, for the first call: all tasks that did not end
@@ -190,8 +169,8 @@ class PreviousDag:
                 if row is not None:
                     blob = whole(row)  # It may also be the result of a parent.
                     needed[row.blob if blob is row else f"{blob.blob} of {mapped}"] = mapped, blob
-                index = task - self._instances[mapped].start
-                self._need([self._instances[each][index] for each in self._followed.get(mapped, ())], needed)
+                index = task - self.instances[mapped].start
+                self._need([self.instances[each][index] for each in self._followed.get(mapped, ())], needed)
                 splits = self.spec.tasks[mapped].splits or ()
                 shared = [each for each in self._parents.get(mapped, ()) if self.spec.tasks[each].name not in splits]
                 self._need(shared, needed)
@@ -199,7 +178,7 @@ class PreviousDag:
 
     def _need(self, parents: Sequence[int], needed: dict[str, tuple[int, Value]]) -> None:
         for parent in parents:
-            for each in (parent, *self._instances.get(parent, ())):
+            for each in (parent, *self.instances.get(parent, ())):
                 if each in self._kept and each in self._blobs:
                     value = self._blobs.pop(each)
                     needed[value.blob] = (each, value)
@@ -208,5 +187,5 @@ class PreviousDag:
         for task in tasks:
             if self._kept.pop(task, None) is not None:
                 self._open.append(task)
-                self._reopen(self._instances.get(task, ()))
+                self._reopen(self.instances.get(task, ()))
                 self._reopen(child for child in self._children.get(task, ()) if task in self._followed.get(child, ()))
