@@ -28,7 +28,7 @@ Source: SWIM (DSN 2002), Lifeguard (arXiv 1707.00788). Sync by digests, hints an
 
 import math
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypedDict, Unpack, assert_never
 
 from meshflow.core.membership.beliefs import Beliefs
@@ -324,7 +324,8 @@ class Membership:
         if now >= self._revive_at:
             effects += self._revive(now)
         if now >= self._seeds.next_at():
-            effects += self._contact_seeds(now)
+            seeds = self._seeds.take_due(now, self._beliefs.view.at_address)
+            effects += [SendTo(address, self._sync_request()) for address in seeds]
         if now >= self._gossip_at and self._beliefs.queue:
             effects += self._spread(now)
         return effects
@@ -494,16 +495,6 @@ class Membership:
             return []
         return [SendTo(address, self._sync_request()) for address in self.members[self._rng.choice(dead)].addresses]
 
-    def _contact_seeds(self, now: float) -> list[Effect]:
-        effects: list[Effect] = []
-        for address in self._seeds.due(now):
-            if self._beliefs.view.at_address(address):
-                self._seeds.postpone(address, now)
-            else:
-                self._seeds.back_off(address, now)
-                effects.append(SendTo(address, self._sync_request()))
-        return effects
-
 
 class Seeds:
     """The addresses that a node uses to join, and the time at which each is due.
@@ -529,30 +520,28 @@ class Seeds:
         """Contact these seeds from now on. Known ones are contacted again at once."""
         for address in addresses:
             if address in self._due_at or len(self._due_at) < MAX_SEEDS:
-                self._plan(address, now)
-                self._delay_s[address] = self._retry_s
+                self._plan(address, now, self._retry_s)
 
-    def due(self, now: float) -> list[str]:
-        """Seeds that must be contacted now. `back_off` or `postpone` must be called for each."""
-        return [address for address, at in self._due_at.items() if at <= now]
-
-    def back_off(self, address: str, now: float) -> None:
-        """The seed was contacted. It is due again after a delay, which becomes longer each time."""
-        self._plan(address, now + self._delay_s[address])
-        self._delay_s[address] = min(2 * self._delay_s[address], self._retry_max_s)
-
-    def postpone(self, address: str, now: float) -> None:
-        """The seed belongs to a living member, so it need not be contacted now. If this becomes necessary, there is no
-        delay."""
-        self._plan(address, now + self._retry_max_s)
-        self._delay_s[address] = self._retry_s
+    def take_due(self, now: float, members_at: Callable[[str], Sequence[object]]) -> list[str]:
+        """The seeds to contact now. Each is due again after a delay, which becomes longer each time. A seed with a
+        living member is only checked again later; if it must be contacted then, the delay is short again."""
+        found = []
+        for address in [address for address, at in self._due_at.items() if at <= now]:
+            if members_at(address):
+                self._plan(address, now + self._retry_max_s, self._retry_s)
+            else:
+                delay_s = self._delay_s[address]
+                self._plan(address, now + delay_s, min(2 * delay_s, self._retry_max_s))
+                found.append(address)
+        return found
 
     def next_at(self) -> float:
         """The time at which the first seed is due; infinity if there are none."""
         return self._next_at
 
-    def _plan(self, address: str, at: float) -> None:
+    def _plan(self, address: str, at: float, next_delay_s: float) -> None:
         self._due_at[address] = at
+        self._delay_s[address] = next_delay_s
         self._next_at = min(self._due_at.values())
 
 
