@@ -34,7 +34,6 @@ from meshflow.moved import stored_as
 from meshflow.pickling import (
     arrays,
     class_states,
-    library_variables,
     manager_proxies,
     module_variables,
     random_streams,
@@ -352,7 +351,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reducers.is_dispatching(obj):
             return reducers.reduce_dispatching(obj)
         if isinstance(obj, FunctionType):
-            return library_variables.by_reference(obj, reduced)
+            return module_variables.with_library_references(obj, reduced)
         if isinstance(obj, type):
             return reducers.with_subclasses(obj, reducers.with_slots(obj, reduced))
         return reduced
