@@ -18,7 +18,6 @@ program drops the executor without a `shutdown`, all submitted calls are still p
 import atexit
 import logging
 import os
-import secrets
 import sys
 import threading
 import time
@@ -38,7 +37,7 @@ from meshflow.config.durations import Duration, wait_s
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
-from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
+from meshflow.pickling.initializer import InitializerFailed, initializing
 from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.session.calls.calls import (
     CallOptions,
@@ -115,9 +114,7 @@ class Executor(futures.Executor):
             raise TypeError(f"initializer must be a callable, not {initializer!r}")
         options |= {"queue": queue, "priority": priority, "at_most_once": at_most_once, "cache": cache}
         self._options = CallOptions().changed({**options, "timeout_s": timeout_s})
-        self._initializer = initializer
-        self._initargs = b"" if initializer is None else dump_initargs(initargs)
-        self._name = secrets.token_hex(8)
+        self._with_initializer = initializing(initializer, initargs)
         with ExitStack() as resources:
             is_local = False
             if client is None:
@@ -222,11 +219,6 @@ class Executor(futures.Executor):
         portion = 1 + buffersize // _PORTIONS
         if len(waiting) + portion <= buffersize + 1 and (more := list(islice(rows, portion))):
             waiting.extend(submit(more))
-
-    def _with_initializer(self, function: Callable[..., T]) -> Callable[..., T]:
-        if self._initializer is None:
-            return function
-        return Initialized(self._name, self._initializer, self._initargs, function)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close everything when all calls have ended. With `wait`, wait for this. With

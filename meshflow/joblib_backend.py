@@ -21,7 +21,6 @@ Source: joblib, "Custom backend API" (1.5).
 """
 
 import os
-import secrets
 import socket
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -36,7 +35,7 @@ from meshflow.client.adapters import NamedFunction, serving_members, slot_count
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.pickling.arrays import memory_map_of, shared_view
-from meshflow.pickling.initializer import Initialized, dump_initargs
+from meshflow.pickling.initializer import initializing
 from meshflow.session.calls.calls import CallOptions
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
@@ -92,9 +91,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         self._connect = connect
         self._client = client
-        self._initializer = initializer
-        self._initargs = b"" if initializer is None else dump_initargs(initargs)
-        self._name = secrets.token_hex(8)
+        self._with_initializer = initializing(initializer, initargs)
         self._options = CallOptions().changed(options)
         self._pending: set[Future[Any]] = set()
         """The batches whose results joblib does not know yet."""
@@ -157,7 +154,9 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def _submit_batch(self, batch: BatchedCalls) -> Future[Any]:
         function = batch.items[0][0]
-        kind = NamedFunction(self._batch_runner(), getattr(function, "__name__", type(function).__name__))
+        threads = self.inner_max_num_threads
+        runner = self._with_initializer(make_batch if threads is None else partial(make_batch_with, threads))
+        kind = NamedFunction(runner, getattr(function, "__name__", type(function).__name__))
         caller = self._caller or BatchCallerState()
         functions = caller.numbered([each[0] for each in batch.items])
         batch.items = [
@@ -175,14 +174,6 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             hosts = {member.host for member in serving_members(self._get_client(), self._options.queue)}
             self._is_near = hosts == {socket.gethostname()} and not self._options.cache
         return shared_view(value, is_near=self._is_near)
-
-    def _batch_runner(self) -> Callable[..., Any]:
-        """The function that the mesh calls with each batch."""
-        threads = self.inner_max_num_threads
-        runner = make_batch if threads is None else partial(make_batch_with, threads)
-        if self._initializer is None:
-            return runner
-        return Initialized(self._name, self._initializer, self._initargs, runner)
 
     def _ended(self, future: Future[Any], callback: Callback) -> None:
         try:

@@ -10,10 +10,11 @@ Invariants:
 """
 
 import os
+import secrets
 import sys
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from meshflow.errors import WorkflowError
 from meshflow.moved import stored_as
@@ -27,40 +28,31 @@ class InitializerFailed(WorkflowError):
     """An initializer raised an error, so no call is made in its process."""
 
 
-class _InitializerState:
-    """The result of an initializer in this process."""
+_State = Callable[[], None] | str
+"""The result of an initializer in this process: that of `_initialize`, or the reason why it failed."""
 
-    def __init__(self) -> None:
-        self.problem = "it did not come to an end"
-        """The reason why it failed; empty: it has succeeded."""
-        self._variables: dict[str, str] = {}
-        self._removed: list[str] = []
-        self._folder = ""
-        self._path: list[str] = []
-
-    def run(self, initializer: Callable[..., object], arguments: bytes) -> None:
-        """Call the initializer, and keep its changes. Raises all its exceptions."""
-        environment, folder, path = dict(os.environ), _current_folder(), list(sys.path)
-        initializer(*pickler.loads(arguments))
-        self._variables = {name: value for name, value in os.environ.items() if environment.get(name) != value}
-        self._removed = [name for name in environment if name not in os.environ]
-        self._folder = now if (now := _current_folder()) != folder else ""
-        self._path = list(sys.path) if sys.path != path else []
-        self.problem = ""
-
-    def restore(self) -> None:
-        """Restore the state in which the initializer left the process."""
-        os.environ.update(self._variables)
-        for name in self._removed:
-            os.environ.pop(name, None)
-        if self._folder:
-            os.chdir(self._folder)
-        if self._path:
-            sys.path[:] = self._path
-
-
-_states: dict[str, _InitializerState] = {}
+_states: dict[str, _State] = {}
 """The results by the name of the executor."""
+
+
+def _initialize(initializer: Callable[..., object], arguments: bytes) -> Callable[[], None]:
+    """Call the initializer. The result restores the state in which it left the process. Raises all its exceptions."""
+    environment, folder, path = dict(os.environ), _current_folder(), list(sys.path)
+    initializer(*pickler.loads(arguments))
+    variables = {name: value for name, value in os.environ.items() if environment.get(name) != value}
+    removed = [name for name in environment if name not in os.environ]
+    new_folder, new_path = _current_folder(), list(sys.path)
+
+    def restore() -> None:
+        os.environ.update(variables)
+        for name in removed:
+            os.environ.pop(name, None)
+        if new_folder and new_folder != folder:
+            os.chdir(new_folder)
+        if new_path and new_path != path:
+            sys.path[:] = new_path
+
+    return restore
 
 
 @stored_as("meshflow.models.initializer")
@@ -75,7 +67,7 @@ class Initialized(Generic[T]):
         self._arguments = arguments
         self._function = function
         self.__name__ = getattr(function, "__name__", "") or type(function).__name__
-        self._ready: dict[str, _InitializerState] | None = {} if _is_by_value(initializer) else None
+        self._ready: dict[str, _State] | None = {} if _is_by_value(initializer) else None
 
     def __reduce__(self) -> tuple[object, ...]:
         return (Initialized, (self._executor, self._initializer, self._arguments, self._function))
@@ -94,28 +86,29 @@ class Initialized(Generic[T]):
         states = _states if self._ready is None else self._ready
         state = states.get(self._executor)
         if state is None:
-            state = states[self._executor] = _InitializerState()
+            states[self._executor] = "it did not come to an end"
             try:
-                state.run(self._initializer, self._arguments)
+                states[self._executor] = _initialize(self._initializer, self._arguments)
             except (Exception, SystemExit, KeyboardInterrupt) as exc:
-                state.problem = f"{type(exc).__name__}: {exc}"
-                raise InitializerFailed(f"the initializer failed: {state.problem}") from exc
-        elif state.problem:
-            raise InitializerFailed(f"the initializer failed: {state.problem}")
+                problem = states[self._executor] = f"{type(exc).__name__}: {exc}"
+                raise InitializerFailed(f"the initializer failed: {problem}") from exc
+        elif isinstance(state, str):
+            raise InitializerFailed(f"the initializer failed: {state}")
         else:
-            state.restore()
+            state()
         return self._function(*arguments, **keywords)
 
 
-def dump_initargs(arguments: Iterable[object]) -> bytes:
-    """The arguments of an initializer as bytes. They are pickled once, independent of the number of submitted
-    functions.
+def initializing(initializer: Callable[..., object] | None, arguments: Iterable[object]) -> Callable[[Any], Any]:
+    """What a new executor applies to each of its functions. The arguments are pickled once for all of them.
 
     Raises:
-        PickleFailed: one of them cannot be pickled.
+        PickleFailed: one of the arguments cannot be pickled.
     """
+    if initializer is None:
+        return lambda function: function
     try:
-        return pickler.dumps(tuple(arguments))
+        return partial(Initialized, secrets.token_hex(8), initializer, pickler.dumps(tuple(arguments)))
     except pickler.ValueRefused as refused:
         raise pickler.ValueRefused("initargs", refused.reason) from None
 

@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import dump_arguments, dump_function
-from meshflow.pickling.initializer import dump_initargs
+from meshflow.pickling.initializer import initializing
 
 
 def test_unpicklable_argument_error_names_argument() -> None:
@@ -34,4 +34,4 @@ def test_non_callable_is_rejected() -> None:
 
 def test_multiprocessing_lock_in_initargs_is_rejected_with_hint() -> None:
     with pytest.raises(PickleFailed, match=r"^initargs cannot be pickled: .* one of a multiprocessing.Manager\(\) can"):
-        dump_initargs([multiprocessing.Lock()])
+        initializing(print, [multiprocessing.Lock()])
