@@ -205,20 +205,14 @@ class Executor(futures.Executor):
         if buffersize is None:
             return _in_order(deque(submit(rows)), until)
         waiting = deque(submit(islice(rows, buffersize)))
-        # The iterator keeps this executor alive, because it must submit more.
-        return _in_order(waiting, until, lambda: self._refill(waiting, buffersize, submit, rows))
+        portion = 1 + buffersize // _PORTIONS  # Single calls cost more.
 
-    def _refill(
-        self,
-        waiting: deque[CallFuture[T]],
-        buffersize: int,
-        submit: Callable[[Iterable[tuple[Any, ...]]], list[CallFuture[T]]],
-        rows: Iterator[tuple[Any, ...]],
-    ) -> None:
-        """Submit more calls if there is room. A large buffer is filled in portions, because single calls cost more."""
-        portion = 1 + buffersize // _PORTIONS
-        if len(waiting) + portion <= buffersize + 1 and (more := list(islice(rows, portion))):
-            waiting.extend(submit(more))
+        def refill() -> None:
+            if len(waiting) + portion <= buffersize + 1 and (more := list(islice(rows, portion))):
+                waiting.extend(submit(more))
+
+        # The iterator keeps this executor alive, because it must submit more.
+        return _in_order(waiting, until, refill)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close everything when all calls have ended. With `wait`, wait for this. With
