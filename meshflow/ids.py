@@ -51,6 +51,11 @@ def named_run_id(name: str) -> RunId:
     return RunId(blake2b(f"id/{name}".encode(errors="surrogatepass"), digest_size=_RUN_BYTES).hexdigest())
 
 
+def short_digest(data: bytes) -> str:
+    """A name that follows from a content: 32 hex digits."""
+    return blake2b(data, digest_size=16).hexdigest()
+
+
 def workflow_of(run: RunId) -> RunId:
     """The workflow run that `run` belongs to; a workflow run belongs to itself."""
     return RunId(run.partition("/")[0])

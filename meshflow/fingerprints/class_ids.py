@@ -6,9 +6,9 @@ a retry, the cache or a warm process has kept, would be of another class than th
 
 from collections import Counter
 from contextlib import suppress
-from hashlib import blake2b
 
 from meshflow.fingerprints.digest import digest_of
+from meshflow.ids import short_digest
 from meshflow.pickling import pickler
 
 _counts = Counter[str]()
@@ -25,4 +25,4 @@ def assign_id(kind: type) -> None:
     with suppress(Exception):  # A user's __reduce__ may raise anything.
         content = digest_of(kind)
         _counts[content] += 1
-        pickler.set_class_id(kind, blake2b(f"{content} {_counts[content]}".encode(), digest_size=16).hexdigest())
+        pickler.set_class_id(kind, short_digest(f"{content} {_counts[content]}".encode()))

@@ -22,11 +22,11 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from hashlib import blake2b
 from itertools import repeat
 from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError, WorkflowImportError
+from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, process_environment
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
@@ -72,8 +72,6 @@ _BOUND: Any = 3
 
 _DECLARED: Any = 4
 """The key for the digest of the declared environment of its tasks."""
-
-_DIGEST_BYTES = 16
 
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
@@ -143,7 +141,7 @@ def pack_tasks(
             if declared := setting_of(first).digest:
                 content[_DECLARED] = EnvironmentDigest(declared)
             bundle = dump_simple((PYTHON, shared, content))
-            bundles[digest := _digest_of(bundle)] = bundle
+            bundles[digest := short_digest(bundle)] = bundle
             for indices, _ in members:
                 digests[indices.start : indices.stop] = [digest] * len(indices)
     return digests, bundles
@@ -157,11 +155,7 @@ def bound_to_folder(bundle: bytes, folder: str) -> tuple[str, bytes]:
     for fingerprints in (content.get(_FINGERPRINTS, {}), content.get(_NARROWED, {})):
         fingerprints.update({name: f"{fingerprints[name]} {folder}" for name in names if name in fingerprints})
     bundle = dump_simple((python, code, content | {"": {FOLDER: folder, **content.get("", {})}, _BOUND: True}))
-    return _digest_of(bundle), bundle
-
-
-def _digest_of(bundle: bytes) -> str:
-    return blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
+    return short_digest(bundle), bundle
 
 
 def load_task(data: bytes, name: str) -> Any:

@@ -15,12 +15,12 @@ import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from hashlib import blake2b
 from types import CoroutineType, TracebackType
 from typing import Any
 
 from meshflow.core.caller.call_batches import Repeats
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, python_version
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.coroutines import completed
@@ -40,7 +40,6 @@ from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
 
-_DIGEST_BYTES = 16
 _MAX_CODE_BYTES = 256 * 1024
 _HOST = socket.gethostname()
 _ANY_BYTES = "latin-1"
@@ -148,16 +147,11 @@ def _dump_code(
         generators += found
     if not large and sum(map(len, parts)) <= _MAX_CODE_BYTES:
         code = python_version.add_version_mark(b"".join(parts)) + trailer
-        return digest_of(code), code, None
+        return short_digest(code), code, None
     data = buffers.share(parts, large)
-    name = digest_of(dump_references(data, lambda section: section.digest))
+    name = short_digest(dump_references(data, lambda section: section.digest))
     code = python_version.add_version_mark(pickler.dump_simple(name), parts) + trailer
-    return digest_of(code), code, CodeData(data)
-
-
-def digest_of(code: bytes) -> str:
-    """The digest of a pickled function."""
-    return blake2b(code, digest_size=_DIGEST_BYTES).hexdigest()
+    return short_digest(code), code, CodeData(data)
 
 
 def with_current_folder(digest: str) -> str:

@@ -11,13 +11,11 @@ Invariant: equal keys mean equal classes, so a remembered object is an instance 
 import functools
 import io
 import operator
-from hashlib import blake2b
 from importlib import import_module
 from typing import Any
 
+from meshflow.ids import short_digest
 from meshflow.pickling import pickler, reducers
-
-_KEY_BYTES = 16
 
 _NUMBA = "CPUDispatcher"
 _COMPILERS = (_NUMBA, "PjitFunction")
@@ -44,7 +42,7 @@ class LongLivedPickler(pickler.FunctionPickler, pickler.CodePickler):
         key = io.BytesIO()
         _KeyPickler(key, pickler.PROTOCOL, is_warm=self._is_warm).dump(obj)
         name = getattr(obj, "__qualname__", None) or obj.__name__
-        digest = blake2b(key.getvalue(), digest_size=_KEY_BYTES).hexdigest()
+        digest = short_digest(key.getvalue())
         return operator.call, (_GET_LONG_LIVED, f"{name} {digest}", Reduced(reduced))
 
 

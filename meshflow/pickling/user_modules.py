@@ -8,9 +8,10 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from hashlib import blake2b
 from operator import attrgetter
 from types import FunctionType, ModuleType
+
+from meshflow.ids import short_digest
 
 modules: dict[str, str] = {}
 """The original file or folder of each module that a task process has received with its run, except modules within
@@ -53,4 +54,4 @@ def defines(value: object) -> bool:
 def class_id(value: type) -> str:
     """The id of such a class for cloudpickle. It is the same in all processes that have its file."""
     file = modules[value.__module__.partition(".")[0]]
-    return blake2b(f"{file}/{value.__module__}/{value.__qualname__}".encode(), digest_size=16).hexdigest()
+    return short_digest(f"{file}/{value.__module__}/{value.__qualname__}".encode())

@@ -16,10 +16,11 @@ from itertools import accumulate
 from pathlib import Path
 
 from meshflow.errors import MeshflowError
+from meshflow.ids import short_digest
 from meshflow.interpreter import outline
 from meshflow.moved import stored_as
 from meshflow.protocol import wire
-from meshflow.sources.source_files import SUFFIXES, PinnedFile, absolute_name, digest_of, read_file
+from meshflow.sources.source_files import SUFFIXES, PinnedFile, absolute_name, read_file
 
 MOVED = "//="
 """Separates a file or folder from its path in the snapshot, if these do not follow from a root. Such an entry stands
@@ -68,7 +69,7 @@ class Snapshot:
             data, is_executable = b"", False
             with suppress(OSError):  # It is gone.
                 data, is_executable = pinned[path].content if path in pinned else read_file(path)
-            if path.endswith(SUFFIXES) and digest_of(data) != self.digests[inside]:
+            if path.endswith(SUFFIXES) and short_digest(data) != self.digests[inside]:
                 raise SnapshotOutdated(path)
             content[inside] = [is_executable, data]  # If data is written all the time, any state is sufficient.
         return zlib.compress(wire.encode_value(content), 1), wire.encode_value(dict(self.digests))

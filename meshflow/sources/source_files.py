@@ -6,10 +6,10 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from hashlib import blake2b
 from importlib.machinery import all_suffixes
 from typing import NamedTuple
 
+from meshflow.ids import short_digest
 from meshflow.interpreter import outline
 from meshflow.interpreter.outline import Outline
 from meshflow.sources import shared_libraries
@@ -20,7 +20,6 @@ PACKAGE = "/__init__.py"
 ALWAYS_INSTALLED = sys.stdlib_module_names | {"meshflow"}
 PLUGINS = "importlib.metadata.entry_points"
 """Code that uses this function may import the entry points of any distribution."""
-_DIGEST_BYTES = 16
 _FINDERS = ("import_module", "__import__", "run_module")
 
 
@@ -86,7 +85,7 @@ def file_info(found: FileEntry) -> FileInfo | None:
             return None
         source = outline.of_text(data if path.endswith(".py") else "")
         libraries = shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else []
-        known = _file_cache[path] = FileInfo(state, digest_of(data), source, libraries)
+        known = _file_cache[path] = FileInfo(state, short_digest(data), source, libraries)
     return known
 
 
@@ -96,8 +95,9 @@ def pin_file(path: str, digest: str) -> "PinnedFile | None":
     if path.endswith(SUFFIXES):
         for found in stat_file(path):
             with suppress(OSError):
-                pinned = PinnedFile(found, file_info(found), read_file(path))
-                return pinned if pinned.file and pinned.file.digest == digest == digest_of(pinned.content[0]) else None
+                file, content = file_info(found), read_file(path)
+                if file and file.digest == digest == short_digest(content[0]):
+                    return PinnedFile(found, file, content)
     return None
 
 
@@ -139,8 +139,3 @@ def read_file(path: str) -> tuple[bytes, bool]:
     """The content of a file, and whether it is a program."""
     with open(path, "rb") as file:
         return file.read(), bool(os.fstat(file.fileno()).st_mode & stat.S_IXUSR)
-
-
-def digest_of(data: bytes) -> str:
-    """The digest by which a snapshot knows the content of a file."""
-    return blake2b(data, digest_size=_DIGEST_BYTES).hexdigest()

@@ -20,6 +20,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import UsageError
+from meshflow.ids import short_digest
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Kind
 from meshflow.tasks.file_names import FileName, FileNames, Values
@@ -177,7 +178,6 @@ class FileSearch:
     def _unnamed_so_far(self, wanted: str, new: set[str]) -> set[str]:
         """The files that this search has ever taken for those of an output `./`, which now include the `new` ones."""
         from meshflow.dependencies.observer import observer  # Few steps need these.
-        from meshflow.volumes.receipt import short_digest
         from meshflow.volumes.storage import VolumeFailed
 
         name = f"unnamed/{short_digest(ascii((self._task.partition('[')[0], wanted)).encode())}"

@@ -22,6 +22,7 @@ from meshflow.dependencies.check import View, first_change
 from meshflow.dependencies.states import status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.reach import reaching
+from meshflow.ids import short_digest
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
@@ -31,7 +32,7 @@ from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, format_keys, is_tree, without_caches
 from meshflow.volumes.plain_results import from_plain, to_plain
-from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode, short_digest
+from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode
 from meshflow.volumes.staging import Staging
 from meshflow.volumes.storage import Access, VolumeFailed
 

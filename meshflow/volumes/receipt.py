@@ -6,13 +6,13 @@ Invariant: whatever the bytes are, `decode` returns a well-formed receipt or Non
 """
 
 from collections.abc import Mapping
-from hashlib import blake2b
 from json import JSONEncoder, loads  # By name, because a task may have replaced them in their module.
 from stat import S_IXUSR
 from typing import Any, NamedTuple
 
 from meshflow.dependencies.check import ON_DISK
 from meshflow.errors import UsageError
+from meshflow.ids import short_digest
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes.checksums import SHA256, FileState
 from meshflow.volumes.keys import format_keys, is_tree, validate_key
@@ -83,11 +83,6 @@ class Receipt(NamedTuple):
                     f"its input{'s' * (len(keys) > 1)} {format_keys(keys, 3)} {many if len(keys) > 1 else one}"
                 )
         return "; ".join(reasons)
-
-
-def short_digest(data: bytes) -> str:
-    """32 hex digits."""
-    return blake2b(data, digest_size=16).hexdigest()
 
 
 def encode(receipt: Receipt) -> bytes:

@@ -29,7 +29,7 @@ from meshflow.config.durations import Duration
 from meshflow.core.caller.call_batches import Call, Function, Repeats
 from meshflow.core.upkeep.code import save_requests
 from meshflow.errors import UsageError
-from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId, short_digest
 from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
 from meshflow.models.option_table import For, named_options, read_options
 from meshflow.models.workflow_function import WorkflowFunction
@@ -37,7 +37,6 @@ from meshflow.packing.calls import (
     PendingArguments,
     call_in_folder,
     check_keywords,
-    digest_of,
     dump_arguments,
     dump_function,
     with_current_folder,
@@ -253,7 +252,7 @@ class PreparedFunction:
         if not self.code.endswith(trailer):
             before = self._function.digest
             self.code += trailer
-            digest = digest_of(self.code)
+            digest = short_digest(self.code)
             self._function = replace(self._function, digest=digest + before[len(digest) :])
         depth, needs = call.function.depth, call.function.needs
         call.function = replace(self._function, depth=depth, needs=needs) if depth or needs else self._function

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.ids import NO_NODE, NodeId
-from meshflow.packing.calls import digest_of
+from meshflow.ids import NO_NODE, NodeId, short_digest
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -73,5 +72,5 @@ def place(call: Call) -> None:
         for node in dict.fromkeys((reference.value.holder, *sorted(reference.nodes))):
             sizes[node] = sizes.get(node, 0) + reference.value.size_bytes
     home = max(sizes, key=sizes.__getitem__, default=NO_NODE)
-    inputs = digest_of("".join([each.reference.value.blob for each in call.inputs]).encode()) if sizes else ""
+    inputs = short_digest("".join([each.reference.value.blob for each in call.inputs]).encode()) if sizes else ""
     call.function = replace(call.function, inputs=inputs, home=home, home_bytes=sizes.get(home, 0), depth=0)
