@@ -169,8 +169,8 @@ class ActiveSnapshot:
 
 def changed_values_in(changes: bytes, module: str) -> Mapping[str, object]:
     """The values for one module among the `changes` of an origin."""
-    pickled = pickler.loads(changes).get(module) if changes else None
-    return dict(pickler.loads(pickled)) if pickled else {}
+    values = module_values.values_in(pickler.loads(changes) if changes else {}, module)
+    return {name: pickler.loads(value.pickled) for name, value in values.items()}
 
 
 active: ActiveSnapshot | None = None

@@ -56,20 +56,11 @@ class Value(NamedTuple):
 
 
 @stored_as("meshflow.models.module_values")
-class Values(Mapping[str, object]):
+class Values:
     """Those of one module by name: `gain`, or `Detector.gain` for an attribute of a class."""
 
     def __init__(self, pickled: dict[str, Value]) -> None:
         self.pickled = pickled
-
-    def __getitem__(self, name: str) -> object:
-        return pickler.loads(self.pickled[name].pickled)
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.pickled)
-
-    def __len__(self) -> int:
-        return len(self.pickled)
 
 
 class _Imports(threading.local):
@@ -102,7 +93,7 @@ def apply(changes: bytes, *, is_in_snapshot: bool = True) -> None:
             _pending[name] = None
     apply_pending()
     for name, pickled in _by_module.items():
-        if EAGER_IMPORT.encode() in pickled and EAGER_IMPORT in _values(name) and name not in sys.modules:
+        if EAGER_IMPORT.encode() in pickled and EAGER_IMPORT in values_in(_by_module, name) and name not in sys.modules:
             try:
                 import_module(name)
             except BaseException:
@@ -126,7 +117,7 @@ def importing(module: ModuleType) -> Iterator[None]:
     lengths = {key: len(current) for key, (_, _, current) in _applied.items() if isinstance(current, _CONTAINERS)}
     _imports.depth += 1
     try:
-        read = _values(name).get(ENVIRONMENT)
+        read = values_in(_by_module, name).get(ENVIRONMENT)
         with random_streams.importing(name), replay_variables({} if read is None else pickler.loads(read.pickled)):
             yield
     finally:
@@ -179,7 +170,7 @@ def _share_units(module: ModuleType) -> None:
 
 def _apply_to(module: ModuleType, *, is_early: bool = False) -> None:
     """Set the values of a module; if `is_early`, only the plain ones."""
-    values = _values(module.__name__)
+    values = values_in(_by_module, module.__name__)
     if COMPUTED in values and misfit.other_versions():  # The module keeps what it has computed with these.
         own = pickler.loads(values[COMPUTED].pickled)
         values = {name: value for name, value in values.items() if name not in own}
@@ -206,8 +197,9 @@ def _warn_if_other_versions(name: str) -> None:
         print(f"note: {name} has the value of your program, although this process has {others}", file=sys.stderr)
 
 
-def _values(module: str) -> dict[str, Value]:
-    found = pickler.loads(_by_module[module]) if _by_module.get(module) else {}
+def values_in(by_module: Mapping[str, bytes], module: str) -> dict[str, Value]:
+    """Those of one module among the unpickled `changes`."""
+    found = pickler.loads(by_module[module]) if by_module.get(module) else {}
     if isinstance(found, Values):
         return found.pickled
     return {name: Value(pickler.dumps(value), is_plain=True) for name, value in found.items()}  # From version 0.1.0.
