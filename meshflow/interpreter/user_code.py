@@ -38,6 +38,12 @@ def is_own(module: object) -> bool:
     return bool(file := file_of(module)) and not is_installed(file)
 
 
+def may_define(value: type | FunctionType) -> bool:
+    """Whether a class or function is not known to be of a library."""
+    module = sys.modules.get(str(value.__module__))
+    return module is None or value.__module__ == "__main__" or is_own(module)
+
+
 def main_file() -> str:
     """The file of the script or program; empty: it is a notebook or a prompt, or an installed program."""
     file = script or file_of(sys.modules["__main__"])

@@ -138,11 +138,11 @@ def generators_in(value: Any, depth: int = _DEPTH) -> Iterator[Any]:
         parts = [getattr(value, "__self__", None)]
     elif kind is FunctionType:
         has_values = value.__closure__ or value.__defaults__ or value.__kwdefaults__
-        parts = captured_values(value) if has_values and not _is_installed(value) else ()
+        parts = captured_values(value) if has_values and user_code.may_define(value) else ()
     elif kind is partial:
         parts = [value.func, *value.args, *value.keywords.values()]
     elif issubclass(kind, type):
-        parts = vars(value).values() if not _is_installed(value) else ()
+        parts = vars(value).values() if user_code.may_define(value) else ()
     elif kind.__dictoffset__ and not issubclass(kind, ModuleType):
         try:
             parts = object.__getattribute__(value, "__dict__").values()
@@ -165,11 +165,6 @@ def captured_values(function: FunctionType) -> list[object]:
         with suppress(ValueError):  # It has no value yet.
             found.append(cell.cell_contents)
     return found
-
-
-def _is_installed(kind: type | FunctionType) -> bool:
-    module = sys.modules.get(str(kind.__module__))
-    return module is not None and kind.__module__ != "__main__" and not user_code.is_own(module)
 
 
 # --- seeds ---

@@ -5,9 +5,9 @@ its own time.
 """
 
 import sys
-from collections.abc import Iterator, Mapping
-from types import FunctionType, ModuleType
-from typing import Any
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import CellType, FunctionType, ModuleType
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import is_installed
@@ -16,6 +16,9 @@ from meshflow.sources.state.mutations import MutationDetector, is_array
 _MAX_ARRAY_BYTES = 1024 * 1024
 _MAX_FUNCTIONS = 50
 
+_Reader = Callable[[], object]
+"""Returns the current value of a variable."""
+
 
 class UsedGlobals:
     """The globals of a task's function at its first call."""
@@ -23,11 +26,11 @@ class UsedGlobals:
     def __init__(self, task: str, function: FunctionType) -> None:
         self._task = task
         self._call_count = 0
-        self._initial: list[tuple[Mapping[str, Any], str, object, MutationDetector]] = []
-        for namespace, name in _used_globals(function):
-            value = namespace[name]
+        self._initial: list[tuple[str, _Reader, object, MutationDetector]] = []
+        for name, read in _used_globals(function):
+            value = read()
             contents = MutationDetector([value] if _is_data(value) else [], _MAX_ARRAY_BYTES)
-            self._initial.append((namespace, name, value, contents))
+            self._initial.append((name, read, value, contents))
 
     def record_call(self) -> None:
         """The task is called. Of many calls, few are checked."""
@@ -37,8 +40,8 @@ class UsedGlobals:
 
     def check(self) -> None:
         """Warn once if one has changed."""
-        for namespace, name, value, contents in self._initial:
-            if not _is_same(namespace.get(name), value) or not contents.is_unchanged():
+        for name, read, value, contents in self._initial:
+            if not _is_same(read(), value) or not contents.is_unchanged():
                 self._initial = []
                 print(
                     f"warning: the workflow changes {name} after it has called task {self._task!r}, but tasks only get "
@@ -48,35 +51,28 @@ class UsedGlobals:
                 return
 
 
-class _Cells(dict[str, Any]):
-    """The variables of the functions around a function."""
-
-    def __init__(self, function: FunctionType) -> None:
-        super().__init__(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
-
-    def __getitem__(self, name: str) -> Any:
-        try:
-            return super().__getitem__(name).cell_contents
-        except ValueError:  # It has no value yet.
-            return _Cells
-
-    def get(self, name: str, default: Any = None) -> Any:
-        return self[name]
+def _content(cell: CellType) -> object:
+    """The value of a variable of an enclosing function; `CellType`: it has none yet."""
+    try:
+        return cell.cell_contents
+    except ValueError:
+        return CellType
 
 
-def _used_globals(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
+def _used_globals(first: FunctionType) -> Iterator[tuple[str, _Reader]]:
     functions = [first]
     for function in functions:
-        cells = _Cells(function)
-        references: list[tuple[Mapping[str, Any], str]] = [(cells, name) for name in cells if cells[name] is not _Cells]
-        for namespace, name in [*references, *user_code.used_globals(function)]:
-            value = namespace[name]
+        cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+        readers = [(name, partial(_content, cell)) for name, cell in cells if _content(cell) is not CellType]
+        readers += [(name, partial(table.get, name)) for table, name in user_code.used_globals(function)]
+        for name, read in readers:
+            value = read()
             if type(value) is FunctionType:
                 is_new = value not in functions and len(functions) <= _MAX_FUNCTIONS
                 if is_new and not is_installed(value.__code__.co_filename):
                     functions.append(value)
             elif type(value) is not ModuleType and not name.startswith("__"):
-                yield namespace, name
+                yield name, read
 
 
 def _is_same(now: object, before: object) -> bool:
@@ -86,6 +82,4 @@ def _is_same(now: object, before: object) -> bool:
 def _is_data(value: object) -> bool:
     """Objects of libraries change as they are used."""
     kind = type(value)
-    module = sys.modules.get(kind.__module__)
-    is_own = module is None or kind.__module__ == "__main__" or user_code.is_own(module)
-    return kind in (list, dict, set) or is_array(value) or is_own
+    return kind in (list, dict, set) or is_array(value) or user_code.may_define(kind)
