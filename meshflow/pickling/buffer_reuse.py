@@ -181,15 +181,10 @@ def is_unwritten(address: int, size: int) -> bool:
     first = address // mmap.PAGESIZE
     count = -(-(address + size) // mmap.PAGESIZE) - first
     try:
-        fileno = os.open("/proc/self/pagemap", os.O_RDONLY | os.O_CLOEXEC)
+        with io.FileIO("/proc/self/pagemap") as file:
+            entries = os.pread(file.fileno(), count * _ENTRY_BYTES, first * _ENTRY_BYTES)
     except OSError:
         return False
-    try:
-        entries = os.pread(fileno, count * _ENTRY_BYTES, first * _ENTRY_BYTES)
-    except OSError:
-        return False
-    finally:
-        os.close(fileno)
     kinds = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES]
     return len(kinds) == count and not kinds.translate(None, _UNWRITTEN)
 

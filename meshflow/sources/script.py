@@ -22,6 +22,7 @@ from importlib.util import module_from_spec, spec_from_loader
 from itertools import islice, takewhile
 from operator import is_
 from pathlib import Path
+from traceback import walk_tb
 from types import CodeType, ModuleType
 
 from meshflow.config.document import path_of
@@ -311,10 +312,6 @@ def describe_error(exc: BaseException, path: Path) -> str:
     """File, line and reason of an exception that the script at `path` has raised."""
     if isinstance(exc, SyntaxError) and exc.filename:
         return f"{exc.filename}, line {exc.lineno}: {exc.msg}"
-    line, trace = None, exc.__traceback__
-    while trace is not None:
-        if trace.tb_frame.f_code.co_filename == str(path):
-            line = trace.tb_lineno
-        trace = trace.tb_next
-    place = str(path) if line is None else f"{path}, line {line}"
+    lines = [line for frame, line in walk_tb(exc.__traceback__) if frame.f_code.co_filename == str(path)]
+    place = f"{path}, line {lines[-1]}" if lines else str(path)
     return f"{place}: {type(exc).__name__}: {exc}"
