@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 import msgpack
 
 from meshflow.pickling import buffers
+from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.buffer_reuse import Span
 from meshflow.pickling.buffers import BorrowedValue
 from meshflow.system.memory_file import MemoryFile, write_memory_file
@@ -34,14 +35,9 @@ _inputs: list[object] = []
 """The results that the arguments get which are being unpickled."""
 
 
-class InputPlaceholder:
+def input_placeholder(number: int) -> DeferredCall:
     """Stands for the result of another call, which the task process maps."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _input, (self.number,)
+    return DeferredCall(_input, number)
 
 
 def _input(number: int) -> object:

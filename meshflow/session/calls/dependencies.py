@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.core.caller.call_batches import MAX_DEPTH
 from meshflow.packing.calls import dump_arguments
 from meshflow.packing.placeholders import FuturePlaceholder, is_future, map_leaves
-from meshflow.packing.references import InputPlaceholder
+from meshflow.packing.references import input_placeholder
 from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.pickling.kept_value import KeptValue
@@ -61,7 +61,7 @@ class DeferredCall:
 
     def fill(self) -> None:
         """Create the arguments from the results of the futures, which have all ended. Raises PickleFailed."""
-        inputs = {future: InputPlaceholder(number) for number, future in enumerate(self.inputs)}
+        inputs = {future: input_placeholder(number) for number, future in enumerate(self.inputs)}
 
         def value_of(part: Any) -> Any:
             if type(part) is not FuturePlaceholder:
