@@ -175,7 +175,7 @@ def test_process_death_fails_running_call_and_retries_queued_ones(is_closed_firs
         calling.caller.lease_supply.disconnected(attempt.task)
     calling.report(ANN, failed(attempt))
     calling.caller.lease_supply.disconnected(attempt.task)
-    assert calling.pop_ended() == [CallResults((deadly,), reason="killed by SIGKILL")]
+    assert calling.pop_ended() == [CallResults((deadly,), reason="killed by SIGKILL", node=ANN)]
     calling.grant(BOB, 1)
     assert made_by_mesh(calling, BOB) == [b"behind"]
 

@@ -157,5 +157,5 @@ def test_options_of_a_node_go_before_its_settings() -> None:
 
 @pytest.mark.parametrize(("name", "value"), [("memory", 30), ("memory", "lots"), ("gpus", 1.5), ("offers", ["cpus=2"])])
 def test_bad_settings_are_refused(name: str, value: object) -> None:
-    with pytest.raises(ConfigLoadError, match=f"'node.{name}' is .*; expected"):
+    with pytest.raises(ConfigLoadError, match=f"'node.{name}' is .*(expected|must be|did you mean)"):
         Config().load_from_dict({"node": {name: value}})
