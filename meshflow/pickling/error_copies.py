@@ -35,6 +35,9 @@ def pickle_error(error: BaseException, is_allowed: Callable[[bytes], bool] = boo
             return data
     with suppress(*USER_ERRORS):
         arguments = tuple(each if can_travel(each) else hide_passwords(str(each))[:1000] for each in error.args)
+        if isinstance(error, BaseExceptionGroup):
+            members = [DeferredCall(unpickle_error, pickle_error(each, is_allowed)) for each in error.exceptions]
+            arguments = hide_passwords(error.message), members
         attributes = {name: each if can_travel(each) else None for name, each in _attributes(error).items()}
         pickler.loads(data := pickler.dumps(DeferredCall(rebuilt, type(error), arguments, attributes)))
         return data
@@ -80,10 +83,12 @@ def with_type_of(failure: E, error: BaseException | None) -> E:
     kind = type(failure)
     members = {"__module__": kind.__module__, "__reduce__": lambda _: (with_type_of, (failure, error))}
     members["__str__"] = lambda _: str(failure)
-    with suppress(Exception):  # Some classes allow no subclass.
-        both: E = rebuilt(type(kind.__name__, (kind, type(error)), members), error.args, _attributes(error))
-        vars(both).update(vars(failure))
-        return both
+    for base in type(error).__mro__:
+        with suppress(Exception):  # Some classes allow no subclass, and then lend their base.
+            both: E = rebuilt(type(kind.__name__, (kind, base), members), error.args, _attributes(error))
+            own = {name: value for name, value in vars(failure).items() if name != "message" or name not in vars(error)}
+            vars(both).update(own)
+            return both
     return failure
 
 

@@ -63,3 +63,32 @@ def test_the_log_gets_the_class_without_large_parts_and_passwords() -> None:
     copy: Any = unpickle_error(data)
     assert (type(copy), copy.returncode, copy.output) == (subprocess.CalledProcessError, 3, None)
     assert b"secret" not in data
+
+
+class WithMessage(Exception):
+    def __init__(self, code, message):
+        super().__init__(f"{code}: {message}")
+        self.message = message
+
+
+def test_the_message_of_an_error_is_not_replaced_by_that_of_its_run():
+    both = with_type_of(RunFailed("run 1 ended failed"), WithMessage(3, "too dark"))
+    assert (both.message, str(both)) == ("too dark", "run 1 ended failed")
+
+
+def test_a_class_without_subclasses_lends_its_base():
+    class Final(ValueError):
+        def __init_subclass__(cls):
+            raise TypeError("final")
+
+    assert isinstance(with_type_of(RunFailed("failed"), Final()), ValueError)
+
+
+def test_the_members_of_a_group_keep_their_classes():
+    group = unpickle_error(pickle_error(ExceptionGroup("two", [WithMessage(3, "too dark"), KeyError(2)])))
+    caught = []
+    try:
+        raise with_type_of(RunFailed("failed"), group)
+    except* (WithMessage, KeyError) as parts:
+        caught += map(type, parts.exceptions)
+    assert caught == [WithMessage, KeyError]
