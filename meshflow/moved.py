@@ -215,7 +215,11 @@ _ROOMS = (
         "line:client_connection node:transport pieces:transport problems routes settings:limits sockets wakeups "
         "zap:listener",
     ),
-    ("store", "store", "batch_jobs:host_file mongo_forms:mongo_encoding sqlite_turn:sqlite_lock"),
+    (
+        "store",
+        "store",
+        "batch_jobs:host_file mongo_forms:mongo_encoding mongo_table:mongo_collections sqlite_turn:sqlite_lock",
+    ),
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group shell_syntax"),
     ("testing.chaos", "testing.chaos", "game:experiment"),
     (
@@ -462,11 +466,11 @@ _DEFINITIONS = {
         "MAX_FILES:sources.snapshot_builder.MAX_FILES"
     ),
     "store.document": "what:describe_type",
+    "store.mongo_collections": "Form:Bson",
     "store.mongo_encoding": (
         "escaped:escape_field passable:path_conditions place:field_path restored:decode_tree run_form:encode_run "
         "run_record:decode_run stored:encode_tree unescaped:unescape_field"
     ),
-    "store.mongo_table": "Form:Bson",
     "store.mongo_url": "shown:redacted_url",
     "store.rules": "TOKENS_KEPT:MAX_TOKENS as_asked:log_answer paused:with_pause spelled_out:escape_surrogates",
     "store.sqlite_lock": "Turns:WriteLock",

@@ -37,10 +37,10 @@ from meshflow.store.export import Item
 from meshflow.store.mongo_collections import (
     MAX_DOCUMENT_BYTES,
     TABLES,
-    document_id,
+    Bson,
+    Files,
+    Table,
     make_indexes,
-    open_files,
-    open_table,
 )
 from meshflow.store.mongo_connection import Connection, Term
 from meshflow.store.mongo_encoding import encode_tree
@@ -49,7 +49,6 @@ from meshflow.store.mongo_marker import Fence as Fence
 from meshflow.store.mongo_marker import Marker
 from meshflow.store.mongo_pipeline import MongoPipeline
 from meshflow.store.mongo_requests import MongoRequests, is_read
-from meshflow.store.mongo_table import Bson
 
 _HEAD_BYTES = 1024
 """The room for the id and the time of a document."""
@@ -194,8 +193,8 @@ class MongoStore:
 
     def _requests_on(self, database: Database[Bson], snapshot: ClientSession | None = None) -> MongoRequests:
         guard = self._connection.check_pin
-        tables = {name: open_table(database[name], guard, snapshot) for name in TABLES}
-        return MongoRequests(tables, open_files(database, guard, snapshot), MongoPipeline(database, guard), document_id)
+        tables = {name: Table(database[name], guard, snapshot) for name in TABLES}
+        return MongoRequests(tables, Files(database, guard, snapshot), MongoPipeline(database, guard))
 
     def _prepare(self) -> None:
         def build() -> None:

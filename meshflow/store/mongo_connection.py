@@ -26,8 +26,8 @@ from pymongo.write_concern import WriteConcern
 
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.store.base import BUSY_S
+from meshflow.store.mongo_collections import Bson
 from meshflow.store.mongo_errors import translated_errors
-from meshflow.store.mongo_table import Bson
 from meshflow.store.mongo_url import DEFAULT_DATABASE, auth_source, options_of, redacted_url
 
 MAJORITY_MS = 20_000

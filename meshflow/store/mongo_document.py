@@ -23,6 +23,7 @@ from meshflow.store.document import (
     sections_to_create,
     values_to_add,
 )
+from meshflow.store.mongo_collections import Bson, Files, Table, Write, document_id
 from meshflow.store.mongo_encoding import (
     encode_tree,
     field_path,
@@ -31,7 +32,6 @@ from meshflow.store.mongo_encoding import (
     references_in,
     section_of,
 )
-from meshflow.store.mongo_table import Bson, Files, Table, Write
 from meshflow.store.rules import MAX_TOKENS
 from meshflow.store.values import LargeValueRef, Refusal
 
@@ -46,17 +46,12 @@ _MAX_ATTEMPTS = 5
 had no effect."""
 
 
-DocumentId = Callable[[RunId], object | None]
-"""The `_id` of the document of a run; None if the id of the run does not have the form of a workflow run id."""
-
-
 class MongoDocuments:
     """Performs the requests about documents."""
 
-    def __init__(self, table: Table, files: Files, document_id: DocumentId) -> None:
+    def __init__(self, table: Table, files: Files) -> None:
         self._table = table
         self._files = files
-        self._id = document_id
 
     def create(self, run: RunId, sections: dict[str, Tree], tokens: Sequence[str] = ()) -> bool:
         """Create a document, unless there is one. Returns True.
@@ -94,7 +89,7 @@ class MongoDocuments:
             StoreUnavailable: its large values are replaced all the time, or are missing.
         """
         for _ in range(_MAX_ATTEMPTS):
-            doc = self._table.read({"_id": self._id(run)}, [*SECTIONS, "tokens"])
+            doc = self._table.read({"_id": document_id(run)}, [*SECTIONS, "tokens"])
             if doc is None:
                 return None
             missing: list[object] = []
@@ -182,24 +177,23 @@ class MongoDocuments:
         tree = self._read(request.source, "data", [[]])
         if tree is None:
             return False
-        if self._table.read({"_id": self._id(request.run)}) is None:
+        if self._table.read({"_id": document_id(request.run)}) is None:
             self.create(request.run, {"meta": {}, "data": tree})
         return True
 
     def remove(self, run: RunId) -> bool:
         """Remove a document. The caller must remove its files."""
-        return self._table.remove({"_id": self._id(run)}) > 0
+        return self._table.remove({"_id": document_id(run)}) > 0
 
     # --- parts ---
 
     def _head(self, run: RunId, tokens: Sequence[str]) -> Bson:
-        document_id = self._id(run)
-        if document_id is None:
+        if (own_id := document_id(run)) is None:
             raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
-        return {"_id": document_id, "tokens": [*tokens]} if tokens else {"_id": document_id}
+        return {"_id": own_id, "tokens": [*tokens]} if tokens else {"_id": own_id}
 
     def _query(self, run: RunId, conditions: list[Bson]) -> Bson:
-        return {"$and": [{"_id": self._id(run)}, *conditions]}
+        return {"$and": [{"_id": document_id(run)}, *conditions]}
 
     def _extension(self, request: ExtendField, path: Path, docs: list[object]) -> tuple[Bson, Bson]:
         """The query and the update that add values in their stored form."""
@@ -216,7 +210,7 @@ class MongoDocuments:
     def _read(self, run: RunId, section: str, paths: Sequence[Path]) -> Tree | None:
         """A section of a document, reduced to the given paths, without its large values; None if there is no
         document."""
-        document = self._table.read({"_id": self._id(run)}, [field_path(section, path[:1]) for path in paths])
+        document = self._table.read({"_id": document_id(run)}, [field_path(section, path[:1]) for path in paths])
         return None if document is None else self._section(document, section)
 
     def _section(self, document: Bson, section: str) -> Tree:

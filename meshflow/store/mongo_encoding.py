@@ -19,7 +19,7 @@ from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import Pickled, UpdateRun
 from meshflow.protocol.structs import replace
 from meshflow.store.document import Path, Tree
-from meshflow.store.mongo_table import Bson
+from meshflow.store.mongo_collections import Bson
 from meshflow.store.rules import LARGE_BYTES, PROGRESS, escape_surrogates
 from meshflow.store.values import LargeValueRef
 

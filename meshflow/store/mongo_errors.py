@@ -18,7 +18,6 @@ from pymongo.errors import (
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
 from meshflow.store.base import NO_PRIMARY
-from meshflow.store.mongo_table import Bson
 
 _UNAUTHORIZED, _LOGIN_FAILED = 13, 18
 _TRANSIENT = {6, 7, 50, 64, 89, 91, 100, 112, 134, 187, 189, 262, 9001, 10058, 10107, 11600, 11602, 13435, 13436, 14031}
@@ -33,7 +32,7 @@ _SETTINGS = re.compile(r" \(configured timeouts: [^)]*\)")
 
 
 @contextmanager
-def translated_errors(client: MongoClient[Bson], name: str, auth_source: str) -> Iterator[None]:
+def translated_errors(client: MongoClient[dict[str, Any]], name: str, auth_source: str) -> Iterator[None]:
     """Raise the errors of a store. `name` is its URL without secrets; `auth_source` is the database in which its user
     is looked up, and empty if there is no login."""
     try:
@@ -51,7 +50,7 @@ def translated_errors(client: MongoClient[Bson], name: str, auth_source: str) ->
         ) from problem
 
 
-def _connection_error(problem: ConnectionFailure, client: MongoClient[Bson], name: str) -> StoreError:
+def _connection_error(problem: ConnectionFailure, client: MongoClient[dict[str, Any]], name: str) -> StoreError:
     text, topology = error_text(problem), client.topology_description
     errors = [str(server.error or "") for server in topology.server_descriptions().values()]
     if not errors and topology.replica_set_name:
@@ -72,7 +71,9 @@ def _connection_error(problem: ConnectionFailure, client: MongoClient[Bson], nam
     return _unavailable(f"{name} cannot be reached: {text}", client)
 
 
-def _request_error(problem: PyMongoError, client: MongoClient[Bson], name: str, auth_source: str) -> StoreError:
+def _request_error(
+    problem: PyMongoError, client: MongoClient[dict[str, Any]], name: str, auth_source: str
+) -> StoreError:
     text = error_text(problem)
     code = problem.code if isinstance(problem, OperationFailure) else None
     codes = {code, *(error.get("code") for error in write_errors(problem))}
@@ -92,7 +93,7 @@ def _request_error(problem: PyMongoError, client: MongoClient[Bson], name: str, 
     return StoreError(f"{name} refused a request: {text}")
 
 
-def _unavailable(text: str, client: MongoClient[Bson]) -> StoreUnavailable:
+def _unavailable(text: str, client: MongoClient[dict[str, Any]]) -> StoreUnavailable:
     return StoreUnavailable(f"{text}; {NO_PRIMARY}" if client.topology_description.replica_set_name else text)
 
 
@@ -104,7 +105,7 @@ def error_text(problem: PyMongoError) -> str:
     return _SETTINGS.sub("", str(problem).partition(", Topology Description")[0].partition(", full error")[0])
 
 
-def write_errors(problem: PyMongoError) -> list[Bson]:
+def write_errors(problem: PyMongoError) -> list[dict[str, Any]]:
     """The errors of the single writes of a batch."""
     return list((problem.details or {}).get("writeErrors", [])) if isinstance(problem, _BULK) else []
 

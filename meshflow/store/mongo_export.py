@@ -13,10 +13,10 @@ from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunEnded, RunRecord
 from meshflow.protocol.requests import Append, ListNodes, PutBlob, RegisterNode, RemoveDocument, WriteOutput
 from meshflow.store.export import Item, creations
+from meshflow.store.mongo_collections import Bson
 from meshflow.store.mongo_encoding import decode_run
 from meshflow.store.mongo_removals import ids_of
 from meshflow.store.mongo_requests import MongoRequests
-from meshflow.store.mongo_table import Bson
 
 
 class MongoExport:

@@ -16,9 +16,8 @@ from pymongo.read_concern import ReadConcern
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.structs import Struct
-from meshflow.store.mongo_collections import open_table
+from meshflow.store.mongo_collections import TOUCH, Bson, Table
 from meshflow.store.mongo_connection import MAJORITY_MS, Connection
-from meshflow.store.mongo_table import TOUCH, Bson
 
 _KEY: Bson = {"_id": "store"}
 _IS_OPEN: Bson = {"fence": None}
@@ -39,7 +38,7 @@ class Marker:
         """Empty as long as no marker was seen."""
         self._name, self._keeps_id = connection.name, keeps_id
         self._collection = connection.durable["store"]
-        self._table = open_table(self._collection, connection.check_pin)
+        self._table = Table(self._collection, connection.check_pin, None)
 
     def catch_up(self) -> None:
         """Wait until the primary of a set knows all that a majority has. Just after its election it does not."""

@@ -11,9 +11,8 @@ from pymongo import InsertOne, ReplaceOne, UpdateOne
 from pymongo.database import Database
 from pymongo.errors import BulkWriteError, ClientBulkWriteException, InvalidOperation, OperationFailure
 
-from meshflow.store.mongo_collections import MAX_DOCUMENT_BYTES, TOO_LARGE
+from meshflow.store.mongo_collections import MAX_DOCUMENT_BYTES, TOO_LARGE, Bson, Write
 from meshflow.store.mongo_errors import write_concern_errors, write_errors
-from meshflow.store.mongo_table import Bson, Write
 
 _NO_INSERT: Bson = {"$setOnInsert": {"_id": []}}
 """MongoDB goes on after an update that matches nothing. As an upsert with this impossible id, it fails instead."""
@@ -25,7 +24,7 @@ _NOT_SUPPORTED = (59, 115)
 
 
 class MongoPipeline:
-    """A database as a `Pipeline`. `guard` is as in `open_table`."""
+    """Sends many writes in few commands. `guard` is as for a `Table`."""
 
     def __init__(self, database: Database[Bson], guard: Callable[[], None]) -> None:
         self._database, self._guard = database, guard
@@ -33,7 +32,7 @@ class MongoPipeline:
         """False once the server has refused such a command."""
 
     def write(self, writes: Sequence[Write]) -> int:
-        """See `Pipeline`."""
+        """Perform writes in order, until one fails or is too large. Returns the number of those before it."""
         fitting = list(takewhile(lambda each: len(bson.encode(each._asdict())) <= MAX_DOCUMENT_BYTES, writes))
         groups = [list(group) for _, group in groupby(fitting, key=lambda each: each.table)]
         if len(groups) > 1 and self._spans_collections:

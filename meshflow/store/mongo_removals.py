@@ -21,8 +21,8 @@ from collections.abc import Mapping, Sequence
 
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
+from meshflow.store.mongo_collections import Bson, Files, Table
 from meshflow.store.mongo_document import MongoDocuments
-from meshflow.store.mongo_table import Bson, Files, Table
 from meshflow.store.rules import OPEN_STATES, SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
 
 _SCAN_BATCH = 100

@@ -64,10 +64,11 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.base import Asks, perform_with_follow_ups
 from meshflow.store.document import items_to_set, new_section, sections_to_create
-from meshflow.store.mongo_document import DocumentId, MongoDocuments
+from meshflow.store.mongo_collections import TOUCH, Bson, Files, Table, Write
+from meshflow.store.mongo_document import MongoDocuments
 from meshflow.store.mongo_encoding import decode_run, encode_run, run_changes
+from meshflow.store.mongo_pipeline import MongoPipeline
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
-from meshflow.store.mongo_table import TOUCH, Bson, Files, Pipeline, Table, Write
 from meshflow.store.rules import (
     OPEN_STATES,
     VALUE_BLOBS,
@@ -95,12 +96,12 @@ def is_read(request: Request) -> bool:
 class MongoRequests:
     """Performs requests on collections and files."""
 
-    def __init__(self, tables: Mapping[str, Table], files: Files, pipeline: Pipeline, document_id: DocumentId) -> None:
+    def __init__(self, tables: Mapping[str, Table], files: Files, pipeline: MongoPipeline) -> None:
         self.tables, self._pipeline = tables, pipeline
         self._runs, self._log, self._blobs = tables["runs"], tables["log"], tables["blobs"]
         self._output, self._nodes = tables["output"], tables["nodes"]
         self._files = files
-        self.documents = MongoDocuments(tables["workflow-data"], files, document_id)
+        self.documents = MongoDocuments(tables["workflow-data"], files)
         """Performs the requests about documents. It is also used for documents without runs."""
         self._removals = MongoRemovals(tables, files, self.documents)
 
