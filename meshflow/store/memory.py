@@ -309,14 +309,8 @@ class MemoryStore:
 
     def _read_log(self, request: ReadLog) -> tuple[Batch, ...]:
         log = self._logs.get(request.run, {})
-        found: list[Batch] = []
-        size_bytes = 0
-        for seq in sorted(seq for seq in log if seq >= request.since):
-            if found and size_bytes >= request.max_bytes:
-                break
-            found.append(log[seq])
-            size_bytes += sum(_size_of(entry) for entry in log[seq].entries)
-        return log_answer(found, request)
+        batches = (log[seq] for seq in sorted(log) if seq >= request.since)
+        return log_answer(((batch, sum(map(_size_of, batch.entries))) for batch in batches), request)
 
     def _read_output(self, request: ReadOutput) -> tuple[WriteOutput, ...]:
         found = [

@@ -26,7 +26,7 @@ from pymongo.errors import (
 
 from meshflow.ids import RunId
 from meshflow.store.mongo_errors import error_text
-from meshflow.store.rules import LARGE_BYTES
+from meshflow.store.rules import LARGE_BYTES, first_bytes
 from meshflow.store.values import Refusal
 
 _LOG = logging.getLogger("meshflow.node")
@@ -203,14 +203,8 @@ class Files:
     def delete_some(self, run: RunId, max_bytes: int) -> list[int]:
         """Remove files of a workflow run with a total size of about `max_bytes`. Returns their sizes. If no files are
         left, this also removes the remains of incomplete files, and returns an empty list."""
-        sizes: list[int] = []
-        references: list[object] = []
         with self._files.find({"workflow_id": run}, _projection(["length"]), limit=_FILE_BATCH) as found:
-            for doc in found:
-                references.append(doc["_id"])
-                sizes.append(int(doc["length"]))
-                if sum(sizes) >= max_bytes:
-                    break
+            references, sizes = first_bytes(((doc["_id"], int(doc["length"])) for doc in found), max_bytes)
         self.delete(references)
         if not references:
             self._delete_chunks(f"{run}:")

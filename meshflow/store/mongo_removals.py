@@ -17,13 +17,13 @@ Invariants:
 Kinds of entries: `all` and `output` say what must be removed; `orphan` notes that there was data without a record.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
 from meshflow.store.mongo_collections import Bson, Files, Table
 from meshflow.store.mongo_document import MongoDocuments
-from meshflow.store.rules import OPEN_STATES, SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
+from meshflow.store.rules import OPEN_STATES, SWEEP_BYTES, SWEEP_ROWS, dag_runs_of, first_bytes
 
 _SCAN_BATCH = 100
 """The number of runs that one search for orphans checks. Each needs about six short reads."""
@@ -134,11 +134,11 @@ class MongoRemovals:
         """Remove documents of one collection. Returns their sizes; empty if no documents of the run are left."""
         for table in (self._output,) if kind == "output" else self._bodies:
             found = table.find({"_id": ids_of(run)}, [("_id", -1)], max_rows, ["bytes", "file"])
-            part = _limit_by_size(list(found), max_bytes)
+            part, sizes = first_bytes([(doc, doc.get("bytes", 0)) for doc in found], max_bytes)
             if part:
                 table.remove({"_id": {"$in": [doc["_id"] for doc in part]}})
                 self._files.delete([doc["file"] for doc in part if "file" in doc])
-                return [doc.get("bytes", 0) for doc in part]
+                return sizes
         if kind == "output":
             return []
         low, high = dag_runs_of(run)
@@ -157,13 +157,3 @@ def ids_of(run: RunId) -> Bson:
 
 def _next(table: Table, position: object) -> list[Bson]:
     return list(table.find({"_id": {"$gte": position}}, [("_id", 1)], 1, ["_id"]))
-
-
-def _limit_by_size(docs: Sequence[Bson], max_bytes: int) -> Sequence[Bson]:
-    """The first of these documents, with a total size of about `max_bytes`. There is at least one."""
-    size_bytes = 0
-    for count, doc in enumerate(docs, 1):
-        size_bytes += doc.get("bytes", 0)
-        if size_bytes >= max_bytes:
-            return docs[:count]
-    return docs

@@ -360,16 +360,8 @@ class MongoRequests:
 
     def _read_log(self, request: ReadLog) -> tuple[Batch, ...]:
         since, end = ({"run": request.run, "seq": seq} for seq in (request.since, _MAX_SEQ))
-        found: list[Batch] = []
-        size_bytes = 0
         with closing(self._log.find({"_id": {"$gte": since, "$lt": end}}, [("_id", 1)])) as docs:
-            for doc in docs:
-                data = self.data_of(doc)
-                found.append(wire.decode(Batch, data))
-                size_bytes += len(data)
-                if size_bytes >= request.max_bytes:
-                    break
-        return log_answer(found, request)
+            return log_answer(((wire.decode(Batch, data), len(data)) for data in map(self.data_of, docs)), request)
 
     # --- blobs and output ---
 

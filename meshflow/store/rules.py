@@ -1,9 +1,14 @@
 """Rules for all stores, in addition to the layout of documents (`document.py`)."""
 
+from collections.abc import Iterable
+from typing import TypeVar
+
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.records import Batch, Entry, PackEnded, RunRecord, State, Stop, TaskEnded, Value
 from meshflow.protocol.requests import ReadLog, WriteOutput
 from meshflow.protocol.structs import replace
+
+T = TypeVar("T")
 
 OPEN_STATES = tuple(state.value for state in State if not state.is_final)
 """The stored states of runs that have not ended."""
@@ -51,8 +56,21 @@ def is_waiting(start_at: float | None, stop: str, owner: str | None, until: floa
     )
 
 
-def log_answer(batches: list[Batch], request: ReadLog) -> tuple[Batch, ...]:
-    """The answer to a request for which a store has found these batches."""
+def first_bytes(sized: Iterable[tuple[T, int]], max_bytes: int) -> tuple[list[T], list[int]]:
+    """The first of these items, and their sizes. The one that reaches `max_bytes` is the last that is read."""
+    items, sizes = [], []
+    for item, size_bytes in sized:
+        items.append(item)
+        sizes.append(size_bytes)
+        max_bytes -= size_bytes
+        if max_bytes <= 0:
+            break
+    return items, sizes
+
+
+def log_answer(sized: Iterable[tuple[Batch, int]], request: ReadLog) -> tuple[Batch, ...]:
+    """The answer to a request for which a store finds these batches, each with its size."""
+    batches, _ = first_bytes(sized, request.max_bytes)
     if request.with_values:
         return tuple(batches)
     return tuple([replace(batch, entries=tuple(map(_without_values, batch.entries))) for batch in batches])

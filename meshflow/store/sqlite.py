@@ -10,7 +10,7 @@ import os
 import sqlite3
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, assert_never
 
@@ -390,18 +390,9 @@ class _Session:
         return wire.decode(Batch, existing).token == batch.token
 
     def _read_log(self, request: ReadLog) -> tuple[Batch, ...]:
-        rows = self._connection.execute(
-            "SELECT batch FROM log WHERE run = ? AND seq >= ? ORDER BY seq", (request.run, request.since)
-        )
-        found: list[Batch] = []
-        size_bytes = 0
-        for (row,) in rows:
-            found.append(wire.decode(Batch, row))
-            size_bytes += len(row)
-            if size_bytes >= request.max_bytes:
-                rows.close()
-                break
-        return log_answer(found, request)
+        statement = "SELECT batch FROM log WHERE run = ? AND seq >= ? ORDER BY seq"
+        with closing(self._connection.execute(statement, (request.run, request.since))) as rows:
+            return log_answer(((wire.decode(Batch, row), len(row)) for (row,) in rows), request)
 
     def _write_output(self, request: WriteOutput) -> bool:
         self._change(

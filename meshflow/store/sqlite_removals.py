@@ -15,11 +15,12 @@ Kinds of entries: `all` and `output` say what must be removed; `orphan` notes th
 """
 
 import sqlite3
+from contextlib import closing
 from typing import Any
 
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
-from meshflow.store.rules import SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
+from meshflow.store.rules import SWEEP_BYTES, SWEEP_ROWS, dag_runs_of, first_bytes
 from meshflow.store.sqlite_blobs import SIZE
 from meshflow.store.sqlite_document import SqliteDocuments
 from meshflow.store.sqlite_file import IS_OPEN
@@ -136,22 +137,11 @@ class SqliteRemovals:
         for table, key, size, order in _TABLES:
             if kind == "output" and table != "output":
                 continue
-            rows = self._connection.execute(
-                f"SELECT {key}, {size} FROM {table} WHERE run >= ? AND run < ? ORDER BY {order} LIMIT ?",
-                (run, _end_of(run), max_rows),
-            )
-            keys: list[tuple[object]] = []
-            sizes: list[int] = []
-            left_bytes = max_bytes
-            for each, size_bytes in rows:
-                keys.append((each,))
-                sizes.append(size_bytes)
-                left_bytes -= size_bytes
-                if left_bytes <= 0:
-                    rows.close()
-                    break
+            statement = f"SELECT {key}, {size} FROM {table} WHERE run >= ? AND run < ? ORDER BY {order} LIMIT ?"
+            with closing(self._connection.execute(statement, (run, _end_of(run), max_rows))) as rows:
+                keys, sizes = first_bytes(rows, max_bytes)
             if keys:
-                self._connection.executemany(f"DELETE FROM {table} WHERE {key} = ?", keys)
+                self._connection.executemany(f"DELETE FROM {table} WHERE {key} = ?", [(each,) for each in keys])
                 return sizes
         return []
 
