@@ -33,7 +33,7 @@ from meshflow.store.mongo_encoding import (
     section_of,
 )
 from meshflow.store.rules import MAX_TOKENS
-from meshflow.store.values import LargeValueRef, Refusal
+from meshflow.store.values import LargeValueRef, Refusal, copy_tree
 
 T = TypeVar("T")
 
@@ -242,19 +242,15 @@ class MongoDocuments:
 
     def _load_large_values(self, tree: object, missing: list[object]) -> object:
         """The tree with all its large values. References to missing files are added to `missing`."""
-        match tree:
-            case dict():
-                return {name: self._load_large_values(item, missing) for name, item in tree.items()}
-            case list():
-                return [self._load_large_values(item, missing) for item in tree]
-            case LargeValueRef(reference=reference, is_pickled=is_pickled):
-                data = self._files.get(reference)
-                if data is None:
-                    missing.append(reference)
-                    return None
-                return Pickled(data) if is_pickled else data
-            case _:
-                return tree
+
+        def load(large: LargeValueRef) -> Pickled | bytes | None:
+            data = self._files.get(large.reference)
+            if data is None:
+                missing.append(large.reference)
+                return None
+            return Pickled(data) if large.is_pickled else data
+
+        return copy_tree(tree, (LargeValueRef,), load)
 
 
 def _refuse_file(_: object) -> str:

@@ -9,6 +9,7 @@ references to large values.
 
 import sqlite3
 from collections.abc import Sequence
+from functools import partial
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId, workflow_of
@@ -27,7 +28,7 @@ from meshflow.store.document import (
     values_to_add,
 )
 from meshflow.store.rules import LARGE_BYTES, MAX_TOKENS
-from meshflow.store.values import LargeValueRef
+from meshflow.store.values import LargeValueRef, copy_tree
 
 _INLINE, _LARGE_PICKLED, _LARGE_BYTES = b"p", b"P", b"B"
 _REFERENCE_BYTES = 8
@@ -126,7 +127,8 @@ class SqliteDocuments:
         cursor = self._connection.execute("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", (run,))
         if cursor.rowcount:
             for key, value in self._section(source, "data").items():
-                self._fields[run, "data", key] = _Field({key: self._copy_tree(run, value)}, {}, is_changed=True)
+                copied = copy_tree(value, (LargeValueRef,), partial(self._copy_large, run))
+                self._fields[run, "data", key] = _Field({key: copied}, {}, is_changed=True)
         return True
 
     def remove(self, run: RunId) -> bool:
@@ -184,15 +186,15 @@ class SqliteDocuments:
     def _read(self, key: str, row: object) -> _Field:
         assert isinstance(row, bytes), f"field {key!r} is {row!r}"
         stored: dict[int, None] = {}
-        return _Field({key: _decode_tree(wire.decode_value(row), stored)}, stored)
+        return _Field({key: copy_tree(wire.decode_value(row), (Pickled,), partial(_decode, stored))}, stored)
 
     def _write(self, run: RunId, section: str, key: str, field: _Field) -> None:
         used: dict[int, None] = {}
-        value = wire.encode_value(self._encode_tree(run, field.tree[key], used))
+        tree = copy_tree(field.tree[key], (Pickled, bytes, LargeValueRef), partial(self._encode, run, used))
         self._connection.execute(
             "INSERT INTO fields VALUES (?, ?, ?, ?)"
             " ON CONFLICT (run, section, key) DO UPDATE SET value = excluded.value",
-            (run, section, key, value),
+            (run, section, key, wire.encode_value(tree)),
         )
         unused = [(reference,) for reference in field.stored if reference not in used]
         self._connection.executemany("DELETE FROM large_values WHERE id = ?", unused)
@@ -204,63 +206,43 @@ class SqliteDocuments:
         oldest = latest + 1 - MAX_TOKENS
         self._connection.execute("DELETE FROM tokens WHERE run = ? AND number <= ?", (run, oldest))
 
-    # --- trees ---
+    # --- large values ---
 
-    def _encode_tree(self, run: RunId, tree: object, used: dict[int, None]) -> object:
-        """The stored form of a tree. Large values that are not in the store yet are added."""
-        match tree:
-            case dict():
-                return {name: self._encode_tree(run, item, used) for name, item in tree.items()}
-            case list():
-                return [self._encode_tree(run, item, used) for item in tree]
+    def _encode(self, run: RunId, used: dict[int, None], leaf: object) -> object:
+        """The stored form of a leaf. A large value that is not in the store yet is added."""
+        match leaf:
             case Pickled(data) if len(data) > LARGE_BYTES:
                 return _reference(_LARGE_PICKLED, self._put_large(run, data), used)
             case Pickled(data):
                 return Pickled(_INLINE + data)
-            case bytes() if len(tree) > LARGE_BYTES:
-                return _reference(_LARGE_BYTES, self._put_large(run, tree), used)
+            case bytes() if len(leaf) > LARGE_BYTES:
+                return _reference(_LARGE_BYTES, self._put_large(run, leaf), used)
             case LargeValueRef(reference=int(reference), is_pickled=is_pickled):
                 return _reference(_LARGE_PICKLED if is_pickled else _LARGE_BYTES, reference, used)
             case _:
-                return tree
+                return leaf
 
     def _put_large(self, run: RunId, data: bytes) -> int:
         cursor = self._connection.execute("INSERT INTO large_values (run, data) VALUES (?, ?)", (run, data))
         assert cursor.lastrowid is not None
         return cursor.lastrowid
 
-    def _copy_tree(self, run: RunId, tree: object) -> object:
-        """A copy of the tree. Its large values are copied for `run`."""
-        match tree:
-            case dict():
-                return {name: self._copy_tree(run, item) for name, item in tree.items()}
-            case list():
-                return [self._copy_tree(run, item) for item in tree]
-            case LargeValueRef(reference=reference, is_pickled=is_pickled):
-                cursor = self._connection.execute(
-                    "INSERT INTO large_values (run, data) SELECT ?, data FROM large_values WHERE id = ?",
-                    (run, reference),
-                )
-                if not cursor.rowcount:
-                    raise PeerError(f"a field names a large value that is not there: {reference!r}")
-                return LargeValueRef(cursor.lastrowid, is_pickled)
-            case _:
-                return tree
+    def _copy_large(self, run: RunId, large: LargeValueRef) -> LargeValueRef:
+        statement = "INSERT INTO large_values (run, data) SELECT ?, data FROM large_values WHERE id = ?"
+        cursor = self._connection.execute(statement, (run, large.reference))
+        if not cursor.rowcount:
+            raise PeerError(f"a field names a large value that is not there: {large.reference!r}")
+        return LargeValueRef(cursor.lastrowid, large.is_pickled)
+
+    def _load_large(self, large: LargeValueRef) -> Pickled | bytes:
+        for (data,) in self._select("SELECT data FROM large_values WHERE id = ?", large.reference):
+            if isinstance(data, bytes):
+                return Pickled(data) if large.is_pickled else data
+        raise PeerError(f"a field names a large value that is not there: {large.reference!r}")
 
     def _load_large_values(self, tree: object) -> object:
         """A copy of the tree with all large values in it."""
-        match tree:
-            case dict():
-                return {name: self._load_large_values(item) for name, item in tree.items()}
-            case list():
-                return [self._load_large_values(item) for item in tree]
-            case LargeValueRef(reference=reference, is_pickled=is_pickled):
-                for (data,) in self._select("SELECT data FROM large_values WHERE id = ?", reference):
-                    if isinstance(data, bytes):
-                        return Pickled(data) if is_pickled else data
-                raise PeerError(f"a field names a large value that is not there: {reference!r}")
-            case _:
-                return tree
+        return copy_tree(tree, (LargeValueRef,), self._load_large)
 
 
 def _reference(kind: bytes, reference: int, used: dict[int, None]) -> Pickled:
@@ -268,18 +250,10 @@ def _reference(kind: bytes, reference: int, used: dict[int, None]) -> Pickled:
     return Pickled(kind + reference.to_bytes(_REFERENCE_BYTES, "big"))
 
 
-def _decode_tree(tree: object, stored: dict[int, None]) -> object:
-    """The tree for a stored form, with a LargeValueRef for each large value. The large values are added to `stored`."""
-    match tree:
-        case dict():
-            return {name: _decode_tree(item, stored) for name, item in tree.items()}
-        case list():
-            return [_decode_tree(item, stored) for item in tree]
-        case Pickled(data) if data[:1] == _INLINE:
-            return Pickled(data[1:])
-        case Pickled(data):
-            reference = int.from_bytes(data[1:], "big")
-            stored[reference] = None
-            return LargeValueRef(reference, is_pickled=data[:1] == _LARGE_PICKLED)
-        case _:
-            return tree
+def _decode(stored: dict[int, None], leaf: Pickled) -> Pickled | LargeValueRef:
+    """The leaf for a stored form. A large value is added to `stored`."""
+    if leaf.data[:1] == _INLINE:
+        return Pickled(leaf.data[1:])
+    reference = int.from_bytes(leaf.data[1:], "big")
+    stored[reference] = None
+    return LargeValueRef(reference, is_pickled=leaf.data[:1] == _LARGE_PICKLED)

@@ -6,7 +6,9 @@ Invariants:
    below MongoDB's limit of 100. So no change can create a document that other stores accept and MongoDB does not.
 """
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.structs import Struct
@@ -113,10 +115,11 @@ def _check_size(value: str | bytes) -> None:
         raise Refusal(f"it has {len(value)} bytes, more than {MAX_BYTES}; write it to a file and store its path")
 
 
-def copy_tree(tree: object) -> object:
-    """A copy of a tree. Its leaves are shared, because they cannot be changed."""
+def copy_tree(tree: object, kinds: tuple[type, ...] = (), change: Callable[[Any], object] = lambda it: it) -> object:
+    """A copy of a tree, in which `change` replaces the leaves of these `kinds`. The other leaves are shared, because
+    they cannot be changed."""
     if isinstance(tree, dict):
-        return {name: copy_tree(item) for name, item in tree.items()}
+        return {name: copy_tree(item, kinds, change) for name, item in tree.items()}
     if isinstance(tree, list):
-        return [copy_tree(item) for item in tree]
-    return tree
+        return [copy_tree(item, kinds, change) for item in tree]
+    return change(tree) if isinstance(tree, kinds) else tree
