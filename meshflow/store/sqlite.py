@@ -68,7 +68,7 @@ from meshflow.store.rules import (
 )
 from meshflow.store.sqlite_blobs import SqliteBlobs
 from meshflow.store.sqlite_document import SqliteDocuments
-from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, connect, store_error
+from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, Statements, connect, store_error
 from meshflow.store.sqlite_lock import WriteLock
 from meshflow.store.sqlite_removals import SqliteRemovals
 from meshflow.store.value_files import ValueFiles
@@ -185,7 +185,7 @@ class SqliteStore:
             return 0
 
 
-class _Session:
+class _Session(Statements):
     """Performs requests on an open connection."""
 
     def __init__(self, connection: sqlite3.Connection, log_inode: int, files: ValueFiles) -> None:
@@ -294,13 +294,6 @@ class _Session:
                 return swept
             case _:
                 assert_never(request)
-
-    def _select(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        return self._connection.execute(statement, parameters).fetchall()
-
-    def _change(self, statement: str, *parameters: object) -> bool:
-        """Execute a statement. Returns whether it has changed a row."""
-        return self._connection.execute(statement, parameters).rowcount > 0
 
     # --- runs ---
 

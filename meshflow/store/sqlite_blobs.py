@@ -19,6 +19,7 @@ from meshflow.ids import KEYSPACE, RunId
 from meshflow.protocol import parts
 from meshflow.protocol.requests import CopyBlob, PutBlob
 from meshflow.store.rules import VALUE_BLOBS
+from meshflow.store.sqlite_file import Statements
 from meshflow.store.value_files import MIN_FILE_BYTES, RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
 from meshflow.system.memory_file import MemoryFile, write_memory_file
@@ -34,7 +35,7 @@ _GUARD_TEXT = b"this store has large values in files, which only a later MeshFlo
 """It is no UTF-8, so reading it raises an error that shows it."""
 
 
-class SqliteBlobs:
+class SqliteBlobs(Statements):
     """Performs the requests for blobs of workflow runs, within the transaction that the owner of this object has begun.
     Its methods raise OSError if a file cannot be read."""
 
@@ -126,9 +127,6 @@ class SqliteBlobs:
                         if self._select_one("1", run, part) is None:
                             yield PutBlob(run, part, file.read(start, size_bytes))
                 yield PutBlob(run, key, _content(run, key, file))
-
-    def _select(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        return self._connection.execute(statement, parameters).fetchall()
 
     def _select_one(self, column: str, run: RunId, key: str) -> Any:
         rows = self._select(f"SELECT {column} FROM blobs WHERE run = ? AND key = ?", run, key)

@@ -28,6 +28,7 @@ from meshflow.store.document import (
     values_to_add,
 )
 from meshflow.store.rules import LARGE_BYTES, MAX_TOKENS
+from meshflow.store.sqlite_file import Statements
 from meshflow.store.values import LargeValueRef, copy_tree
 
 _INLINE, _LARGE_PICKLED, _LARGE_BYTES = b"p", b"P", b"B"
@@ -44,7 +45,7 @@ class _Field(Struct, frozen=False):
     is_changed: bool = False
 
 
-class SqliteDocuments:
+class SqliteDocuments(Statements):
     """Performs the requests about documents, within the transaction that the owner of this object has begun.
     `write_back` must be called before the commit, and `clear_cache` after it."""
 
@@ -54,8 +55,7 @@ class SqliteDocuments:
 
     def create(self, run: RunId, sections: dict[str, Tree], tokens: Sequence[str] = ()) -> bool:
         """Create a document, unless there is one. Returns True."""
-        cursor = self._connection.execute("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", (run,))
-        if cursor.rowcount:
+        if self._change("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", run):
             for section, tree in sections.items():
                 for key, value in tree.items():
                     self._fields[run, section, key] = _Field({key: value}, {}, is_changed=True)
@@ -124,8 +124,7 @@ class SqliteDocuments:
         run, source = request.run, request.source
         if not self._exists(source):
             return False
-        cursor = self._connection.execute("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", (run,))
-        if cursor.rowcount:
+        if self._change("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", run):
             for key, value in self._section(source, "data").items():
                 copied = copy_tree(value, (LargeValueRef,), partial(self._copy_large, run))
                 self._fields[run, "data", key] = _Field({key: copied}, {}, is_changed=True)
@@ -142,7 +141,7 @@ class SqliteDocuments:
         """Make a document unreachable. The caller must remove its data."""
         for key in [key for key in self._fields if key[0] == run]:
             del self._fields[key]
-        return self._connection.execute("DELETE FROM documents WHERE run = ?", (run,)).rowcount > 0
+        return self._change("DELETE FROM documents WHERE run = ?", run)
 
     def write_back(self) -> None:
         """Write the changed keys."""
@@ -155,9 +154,6 @@ class SqliteDocuments:
         self._fields.clear()
 
     # --- rows ---
-
-    def _select(self, statement: str, *parameters: object) -> list[tuple[object, ...]]:
-        return self._connection.execute(statement, parameters).fetchall()
 
     def _exists(self, run: RunId) -> bool:
         return bool(self._select("SELECT 1 FROM documents WHERE run = ?", run))
@@ -201,7 +197,6 @@ class SqliteDocuments:
 
     def _record_token(self, run: RunId, token: str) -> None:
         ((latest,),) = self._select("SELECT coalesce(max(number), 0) FROM tokens WHERE run = ?", run)
-        assert isinstance(latest, int)
         self._connection.execute("INSERT INTO tokens VALUES (?, ?, ?)", (run, latest + 1, token))
         oldest = latest + 1 - MAX_TOKENS
         self._connection.execute("DELETE FROM tokens WHERE run = ? AND number <= ?", (run, oldest))

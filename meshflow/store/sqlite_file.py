@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from meshflow.errors import PeerError, StoreError, StoreUnavailable
 from meshflow.protocol import wire
@@ -138,6 +139,19 @@ def connect(path: Path, busy_s: float, migrations: Sequence[Sequence[str]] = MIG
         connection.close()
         raise
     return connection
+
+
+class Statements:
+    """The base of those who perform requests on a connection."""
+
+    _connection: sqlite3.Connection
+
+    def _select(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
+        return self._connection.execute(statement, parameters).fetchall()
+
+    def _change(self, statement: str, *parameters: object) -> bool:
+        """Execute a statement. Returns whether it has changed a row."""
+        return self._connection.execute(statement, parameters).rowcount > 0
 
 
 def _make_folder(folder: Path) -> None:

@@ -16,14 +16,13 @@ Kinds of entries: `all` and `output` say what must be removed; `orphan` notes th
 
 import sqlite3
 from contextlib import closing
-from typing import Any
 
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
 from meshflow.store.rules import SWEEP_BYTES, SWEEP_ROWS, dag_runs_of, first_bytes
 from meshflow.store.sqlite_blobs import SIZE
 from meshflow.store.sqlite_document import SqliteDocuments
-from meshflow.store.sqlite_file import IS_OPEN
+from meshflow.store.sqlite_file import IS_OPEN, Statements
 
 _SCAN_BATCH = 1000
 """The number of runs that one search for orphans checks, in about 20 ms."""
@@ -44,7 +43,7 @@ _TABLES = (
 """The tables in the order of removal, each with the key of its rows and their approximate size."""
 
 
-class SqliteRemovals:
+class SqliteRemovals(Statements):
     """Performs the requests that remove runs, within the transaction that the owner of this object has begun."""
 
     def __init__(self, connection: sqlite3.Connection, documents: SqliteDocuments) -> None:
@@ -107,12 +106,6 @@ class SqliteRemovals:
         return Swept(row_count, size_bytes, is_done=False)
 
     # --- parts ---
-
-    def _select(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
-        return self._connection.execute(statement, parameters).fetchall()
-
-    def _change(self, statement: str, *parameters: object) -> bool:
-        return self._connection.execute(statement, parameters).rowcount > 0
 
     def _mark_removed(self, run: RunId) -> None:
         self._documents.unlink(run)
