@@ -371,5 +371,8 @@ Request = (
     | Sweep
 )
 
+READS = (LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes)
+"""The requests that never write."""
+
 Answer = object
 """The type that the description of each request names, or Refused if the description mentions it."""

@@ -11,12 +11,12 @@ from meshflow.errors import StoreError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunEnded, RunRecord
-from meshflow.protocol.requests import Append, ListNodes, PutBlob, RegisterNode, RemoveDocument, WriteOutput
+from meshflow.protocol.requests import Append, ListNodes, PutBlob, RegisterNode, RemoveDocument
 from meshflow.store.export import Item, creations
 from meshflow.store.mongo_collections import Bson
 from meshflow.store.mongo_encoding import decode_run
 from meshflow.store.mongo_removals import ids_of
-from meshflow.store.mongo_requests import MongoRequests
+from meshflow.store.mongo_requests import MongoRequests, chunk_of
 
 
 class MongoExport:
@@ -63,10 +63,7 @@ class MongoExport:
         for each in [run] if run else [RunId(str(doc["_id"])) for doc in documents]:
             if each not in self._removed and (document := self._requests.documents.export(each)):
                 yield document
-        for doc, data in self._bodies("output", query):
-            key = doc["_id"]
-            place = (key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]))
-            yield WriteOutput(*place, data, doc["at"])
+        yield from (chunk_of(doc, data) for doc, data in self._bodies("output", query))
 
     def _bodies(self, name: str, query: Bson) -> Iterator[tuple[Bson, bytes]]:
         table = self._tables[name]

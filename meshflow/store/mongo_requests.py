@@ -395,14 +395,8 @@ class MongoRequests:
             query["_id.task"] = escape_surrogates(request.task)
         if request.attempt is not None:
             query["_id.attempt"] = request.attempt
-        found = [self._chunk(doc) for doc in self._output.find(query)]
+        found = [chunk_of(doc, self.data_of(doc)) for doc in self._output.find(query)]
         return tuple(sorted(found, key=order_of_output))
-
-    def _chunk(self, doc: Bson) -> WriteOutput:
-        key, data = doc["_id"], self.data_of(doc)
-        return WriteOutput(
-            key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, doc["at"]
-        )
 
     def _body(self, run: RunId, kind: str, data: bytes) -> Bson:
         """The stored form of bytes that may be too large for a document."""
@@ -437,6 +431,12 @@ def _run_update(request: UpdateRun, started_at: float | None) -> tuple[Bson, Bso
 
 def _checked(record: RunRecord) -> RunRecord:
     return replace(record, arguments=new_section(record.arguments, "arguments"))
+
+
+def chunk_of(doc: Bson, data: bytes) -> WriteOutput:
+    """The output in a document with these bytes."""
+    key = doc["_id"]
+    return WriteOutput(key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, doc["at"])
 
 
 def _node_of(doc: Bson) -> RegisterNode:

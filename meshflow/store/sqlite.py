@@ -19,6 +19,7 @@ from meshflow.ids import NodeId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.requests import (
+    READS,
     Answer,
     Append,
     AskStop,
@@ -74,8 +75,6 @@ from meshflow.store.sqlite_removals import SqliteRemovals
 from meshflow.store.value_files import ValueFiles
 from meshflow.store.values import Refusal, check_blob
 
-_READS = (LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes)
-
 # The record as it was created, encoded, followed by the values that are used in searches or change later.
 _COLUMNS = ("run", "parent", "workflow", "created_at", "start_at", "created", *PROGRESS)
 _INSERT_RUN = (
@@ -115,7 +114,7 @@ class SqliteStore:
 
     def perform_asks(self, asks: Asks) -> list[list[Answer]]:
         """The same for several lists of requests, each with the requests that may follow it (`effects.Ask`)."""
-        is_read = all(isinstance(request, _READS) for ask in asks for requests in ask for request in requests)
+        is_read = all(isinstance(request, READS) for ask in asks for requests in ask for request in requests)
         try:
             if is_read:
                 return self._open_session().perform("BEGIN", asks)

@@ -25,18 +25,11 @@ from meshflow.errors import MeshflowError, StoreRefusal, UsageError
 from meshflow.event_log import log_problem
 from meshflow.protocol.records import Claimed
 from meshflow.protocol.requests import (
+    READS,
     Answer,
     Append,
     CreateScheduled,
-    FindFile,
     ForgetNode,
-    GetBlob,
-    GetField,
-    ListNodes,
-    ListRuns,
-    LoadRun,
-    ReadLog,
-    ReadOutput,
     Refused,
     RegisterNode,
     RemoveNodes,
@@ -59,10 +52,7 @@ _FIRST_PAUSE_S = 0.05
 _MAX_PAUSE_S = 0.25
 _QUICK_CLOSE_S = 0.5
 
-_DISPOSABLE = (
-    *(LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes),
-    *(RegisterNode, ForgetNode, CreateScheduled, RemoveRun, RemoveOrphans, RemoveNodes, Sweep),
-)
+_DISPOSABLE = (*READS, RegisterNode, ForgetNode, CreateScheduled, RemoveRun, RemoveOrphans, RemoveNodes, Sweep)
 
 Reply = Callable[[list[Answer]], None]
 Refuse = Callable[[str], None]
