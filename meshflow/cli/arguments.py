@@ -1,15 +1,14 @@
 """The common arguments of all commands that submit: a workflow and its arguments."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
+from meshflow.cli.base import stacked
 from meshflow.cli.completion import workflows
 from meshflow.config import amounts, durations
 from meshflow.passwords import hide_passwords
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Quantity(click.ParamType):  # type: ignore[type-arg]  # Older versions of click take no argument.
@@ -37,16 +36,12 @@ timeout_option = click.option(
 )
 
 
-def workflow_arguments(function: F) -> F:
-    """`WORKFLOW [NAME=VALUE]... [--arg NAME=VALUE]... [-q QUEUE]`."""
-    for decorate in (
-        click.argument("workflow", shell_complete=workflows),
-        click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]..."),
-        click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="An argument of the workflow."),
-        click.option("-q", "--queue", default="workflow", show_default=True, help="Queue of the workflow run."),
-    )[::-1]:
-        function = decorate(function)
-    return function
+workflow_arguments = stacked(
+    click.argument("workflow", shell_complete=workflows),
+    click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]..."),
+    click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="An argument of the workflow."),
+    click.option("-q", "--queue", default="workflow", show_default=True, help="Queue of the workflow run."),
+)
 
 
 keep_going_option = click.option(
@@ -68,21 +63,10 @@ remake_option = click.option(
 )
 
 
-def placement_options(function: F) -> F:
-    """`[--here] [--pool NAME]`."""
-    here = click.option("--here", is_flag=True, help="Start the tasks in this folder, not in those of their nodes.")
-    return here(click.option("--pool", metavar="NAME", help="Run the tasks only in the jobs of this pool.")(function))
-
-
-def resource_options(function: F) -> F:
-    """`[--memory SIZE] [--gpus N] [--offers NAME=N]`, for commands that start a node."""
-    for decorate in (
-        click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
-        click.option("--gpus", type=click.IntRange(min=0), metavar="N", help="GPUs for tasks.  [default: all]"),
-        click.option("--memory", type=MEMORY, help="Memory for tasks: 60GB.  [default: 90 %]"),
-    ):
-        function = decorate(function)
-    return function
+placement_options = stacked(
+    click.option("--here", is_flag=True, help="Start the tasks in this folder, not in those of their nodes."),
+    click.option("--pool", metavar="NAME", help="Run the tasks only in the jobs of this pool."),
+)
 
 
 def _offers(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
@@ -92,6 +76,14 @@ def _offers(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tu
     except ValueError as problem:
         raise click.BadParameter(f"it is {','.join(words)!r}, {problem}") from None
     return words
+
+
+resource_options = stacked(
+    click.option("--memory", type=MEMORY, help="Memory for tasks: 60GB.  [default: 90 %]"),
+    click.option("--gpus", type=click.IntRange(min=0), metavar="N", help="GPUs for tasks.  [default: all]"),
+    click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
+)
+"""For commands that start a node."""
 
 
 def parse_pairs(pairs: Iterable[str]) -> dict[str, str]:

@@ -4,6 +4,7 @@ import errno
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import IO, TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
@@ -112,32 +113,38 @@ def command(name: str, **attributes: Any) -> Callable[[Callable[..., Any]], Comm
     return click.command(name, cls=Command, context_settings=SETTINGS, **attributes)
 
 
-def mesh_options(function: F) -> F:
-    """The options of a command that connects to the mesh. They are also accepted before the command."""
-    for names, metavar, text in (
-        (("--connect",), "HOST:PORT", "Node to connect to, instead of one on this host; or ssh://HOST."),
-        (("-c", "--config"), "FILE", "Settings file to use."),
-    ):
-        function = click.option(*names, metavar=metavar, help=text, expose_value=False, callback=_remember)(function)
-    return function
+def stacked(*decorators: Callable[[Any], Any]) -> Callable[[F], F]:
+    """One decorator with the effect of these, if they stood above each other."""
 
+    def decorate(function: F) -> F:
+        for each in reversed(decorators):
+            function = each(function)
+        return function
 
-def output_option(function: F) -> F:
-    """`-o json`, for commands that list things."""
-    option = click.option(
-        "-o",
-        "--output",
-        type=click.Choice(["text", "json"]),
-        default="text",
-        help="Format of the output.",
-        show_default=True,
-    )
-    return option(function)
+    return decorate
 
 
 def _remember(ctx: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value is not None:
         ctx.ensure_object(dict)[parameter.name] = value
+
+
+_kept = partial(click.option, expose_value=False, callback=_remember)
+
+mesh_options = stacked(
+    _kept("-c", "--config", metavar="FILE", help="Settings file to use."),
+    _kept("--connect", metavar="HOST:PORT", help="Node to connect to, instead of one on this host; or ssh://HOST."),
+)
+"""The options of a command that connects to the mesh. They are also accepted before the command."""
+
+output_option = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    help="Format of the output.",
+    show_default=True,
+)
 
 
 def load_config() -> "Config":

@@ -4,12 +4,12 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING
 
 import click
 
 from meshflow.cli.arguments import timeout_option
-from meshflow.cli.base import hint
+from meshflow.cli.base import hint, stacked
 from meshflow.cli.output import print_json
 from meshflow.cli.progress import JsonLines, Progress
 from meshflow.client.documents import run_document
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import RunView
 
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _REDRAW_S = 0.2
 
@@ -88,17 +86,13 @@ def progress_of(run: "RunHandle", subscription: "RunSubscription", out: IO[str],
     return Progress(subscription.view, out, err, started_at=time.monotonic(), explain=explainer.reason, history=earlier)
 
 
-def waiting_options(function: F) -> F:
-    """`[--follow] [--wait] [--timeout TIME]`."""
-    for decorate in (
-        click.option(
-            "-f", "--follow", is_flag=True, help="Wait for the end, and show progress and the output of the tasks."
-        ),
-        click.option("-w", "--wait", is_flag=True, help="Wait for the end."),
-        timeout_option,
-    )[::-1]:
-        function = decorate(function)
-    return function
+waiting_options = stacked(
+    click.option(
+        "-f", "--follow", is_flag=True, help="Wait for the end, and show progress and the output of the tasks."
+    ),
+    click.option("-w", "--wait", is_flag=True, help="Wait for the end."),
+    timeout_option,
+)
 
 
 def show_accepted(

@@ -1,15 +1,16 @@
 """`--dry-run` and `--adopt` of `submit` and `run`."""
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 import click
+
+from meshflow.cli.base import stacked
 
 if TYPE_CHECKING:
     from meshflow.packing.submission import Submission
     from meshflow.views.plan import PlannedStep, PlannedTask, RunPlan
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _HEADERS = {"kept": "KEPT", "adopted": "ADOPTED", "run": "WOULD RUN", "may_run": "MAY RUN", "fail": "WOULD FAIL"}
 _MAX_STEPS = 40
@@ -17,11 +18,10 @@ _MAX_REASONS = 5
 """For each step and prospect. JSON has all."""
 
 
-def plan_options(function: F) -> F:
-    """Add `--dry-run` and `--adopt`."""
-    adopt = click.option("--adopt", is_flag=True, help="Write receipts for the outputs that exist; start no run.")
-    dry_run = click.option("--dry-run", is_flag=True, help="Say what would run, and why; start no run.")
-    return dry_run(adopt(function))
+plan_options = stacked(
+    click.option("--dry-run", is_flag=True, help="Say what would run, and why; start no run."),
+    click.option("--adopt", is_flag=True, help="Write receipts for the outputs that exist; start no run."),
+)
 
 
 def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool, remake: bool, trace: bool) -> None:

@@ -4,14 +4,15 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from meshflow.cli.arguments import TIME_WITH_UNIT
-from meshflow.cli.base import Command, echo, hint
+from meshflow.cli.base import Command, echo, hint, stacked
 from meshflow.cli.output import seconds
 from meshflow.errors import MeshflowError, UsageError
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Mesh
     from meshflow.store.base import Store
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _KEY = "meshflow.pool"
 _EXAMPLE = "meshflow up --slurm 20 --time 8h -- -p short"
@@ -63,23 +63,25 @@ class PoolCommand(Command):
             raise click.UsageError(f"{problem.format_message()} Those of sbatch go after --: {_EXAMPLE}", ctx) from None
 
 
-def pool_options(function: F) -> F:
-    """`--slurm N`, `--batch N`, `--time` and `--setup` for a `PoolCommand`. `pool_request` returns their values."""
+def _keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+    ctx.meta[_KEY][option.name] = value
 
-    def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
-        ctx.meta[_KEY][option.name] = value
 
-    count = click.IntRange(1, _MAX_JOBS)
-    for name, metavar, kind, text in (
-        ("--setup", "COMMAND", str, "What each job runs before its node: 'module load cuda'."),
-        ("--time", "TIME", TIME_WITH_UNIT, "The time of each job: 8h, or 8:00:00."),
-        ("--batch", "N", count, "The same with the commands in the settings 'batch'."),
-        ("--slurm", "N", count, "Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch."),
-    ):
-        function = click.option(name, metavar=metavar, type=kind, help=text, expose_value=False, callback=keep)(
-            function
-        )
-    return function
+_kept = partial(click.option, expose_value=False, callback=_keep)
+_JOBS = click.IntRange(1, _MAX_JOBS)
+
+pool_options = stacked(
+    _kept(
+        "--slurm",
+        metavar="N",
+        type=_JOBS,
+        help="Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch.",
+    ),
+    _kept("--batch", metavar="N", type=_JOBS, help="The same with the commands in the settings 'batch'."),
+    _kept("--time", metavar="TIME", type=TIME_WITH_UNIT, help="The time of each job: 8h, or 8:00:00."),
+    _kept("--setup", metavar="COMMAND", help="What each job runs before its node: 'module load cuda'."),
+)
+"""For a `PoolCommand`. `pool_request` returns their values."""
 
 
 def pool_request(ctx: click.Context) -> PoolRequest | None:
