@@ -11,12 +11,13 @@ import click
 from meshflow.cli.arguments import timeout_option
 from meshflow.cli.base import hint, stacked
 from meshflow.cli.output import print_json
-from meshflow.cli.progress import JsonLines, Progress
-from meshflow.client.documents import run_document
+from meshflow.cli.progress import Progress
+from meshflow.client.documents import event_document, line_document, run_document
 from meshflow.client.exit_codes import exit_code_for_state
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of
+from meshflow.views.output import Line
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
@@ -50,29 +51,33 @@ def follow_run(
     started_at = time.monotonic()
     subscription = run.follow()
     out, err = out or sys.stdout, err or sys.stderr
-    display = JsonLines(run.id) if output == "json" else progress_of(run, subscription, out, err)
-    problem = ""
+    display = None if output == "json" else progress_of(run, subscription, out, err)
     try:
         while not subscription.is_done:
-            display.show_all(subscription.step(_REDRAW_S), time.monotonic())
-            if bool(subscription.problem) != bool(problem):
-                problem = subscription.problem
-                display.show_problem(problem, time.monotonic())
-            if not subscription.is_done:
-                display.tick(time.monotonic(), subscription.bars())
-                if check is not None:
-                    check(subscription.view)
+            updates = subscription.step(_REDRAW_S)
+            if display is None:
+                for update in updates:
+                    content = line_document(run.id, update) if isinstance(update, Line) else event_document(update)
+                    print_json(content, is_stream=True)
+            else:
+                display.show_all(updates, time.monotonic())
+                display.show_problem(subscription.problem, time.monotonic())
+                if not subscription.is_done:
+                    display.tick(time.monotonic(), subscription.bars())
+            if check is not None and not subscription.is_done:
+                check(subscription.view)
             if timeout_s is not None and time.monotonic() - started_at > timeout_s:
                 raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
     finally:
-        display.clear()
+        if display is not None:
+            display.clear()
     run.record_end(subscription.view)
     ended_at = time.monotonic()
     try:
         if on_end is not None:
             on_end(subscription.view)
     finally:
-        if output == "json":
+        if display is None:
             print_json(run_document(run.record), is_stream=True)
         else:
             display.finish(ended_at)

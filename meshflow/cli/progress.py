@@ -12,8 +12,7 @@ from functools import cache
 from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.base import echo
-from meshflow.cli.output import colored, one_line, print_json, seconds
-from meshflow.client.documents import event_document, line_document
+from meshflow.cli.output import colored, one_line, seconds
 from meshflow.core.reasons import Reason, sentences
 from meshflow.core.run import notes
 from meshflow.queue.const import JobType
@@ -83,10 +82,6 @@ class Progress:
         self._printed_ends: set[tuple[str, str]] = set()
         """The ended tasks that were printed, by the names of their dag runs and their own."""
 
-    def show(self, update: RunUpdate, now: float) -> None:
-        """Print one event or line."""
-        self.show_all([update], now)
-
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
         program that reads them."""
@@ -153,7 +148,9 @@ class Progress:
 
     def show_problem(self, problem: str, now: float) -> None:
         """Print that the mesh or its store does not answer, and the reason; with an empty text, that it answers
-        again."""
+        again. Each is printed once."""
+        if bool(problem) == bool(self._problem):
+            return
         self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self.clear()
         self._print(self._problem or "the mesh answers again", now)
@@ -236,35 +233,6 @@ class Progress:
             text, self._unwritten = "".join(self._unwritten), []
             self._err.write(text)
             self._err.flush()
-
-
-class JsonLines:
-    """Prints the updates of one run, including its progress, as JSON lines."""
-
-    def __init__(self, run: str) -> None:
-        self._run = run
-
-    def show(self, update: RunUpdate, now: float) -> None:
-        """Print one event or line."""
-        content = line_document(self._run, update) if isinstance(update, Line) else event_document(update)
-        print_json(content, is_stream=True)
-
-    def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
-        """Print events and lines."""
-        for update in updates:
-            self.show(update, now)
-
-    def show_problem(self, problem: str, now: float) -> None:
-        """Print nothing, because the command waits for the mesh."""
-
-    def clear(self) -> None:
-        """Do nothing, because nothing is redrawn."""
-
-    def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
-        """Print nothing, because readers of JSON wait for the next line."""
-
-    def finish(self, now: float) -> None:
-        """Print nothing, because the document of the run is the last line."""
 
 
 def _first_line(reason: str) -> str:

@@ -56,7 +56,7 @@ class Watching:
 
     def _tell(self, news: Sequence[RunUpdate], now: float) -> None:
         for each in news:
-            self.progress.show(each, now)
+            self.progress.show_all([each], now)
 
 
 @pytest.fixture(autouse=True)
@@ -107,14 +107,14 @@ def test_failure_line_shows_reason_and_pending_retry(watching: Watching) -> None
 
 
 def test_task_output_goes_to_stdout_not_progress_stream(watching: Watching) -> None:
-    watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
+    watching.progress.show_all([Line("main_dag:1", "put", 1, "stdout", "hello", 1.0)], 0.5)
     assert watching.out.getvalue() == "put | hello\n"
     assert watching.err.getvalue() == ""
 
 
 def test_output_lines_are_prefixed_with_dag_run_if_there_are_several(watching: Watching) -> None:
     watching.view.dags["sub:1"] = watching.view.dags["main_dag:1"]
-    watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
+    watching.progress.show_all([Line("main_dag:1", "put", 1, "stdout", "hello", 1.0)], 0.5)
     assert watching.out.getvalue() == "main_dag:1/put | hello\n"
 
 

@@ -142,7 +142,6 @@ def _follow_lines(
     attempts are added to `nodes`."""
     subscription = run.follow()
     display = progress_of(run, subscription, sys.stdout, sys.stderr)
-    problem = ""
     try:
         while not subscription.is_done:
             for update in subscription.step(_REDRAW_S):
@@ -154,9 +153,7 @@ def _follow_lines(
                     yield update
             if output == "json" or subscription.is_done:
                 continue
-            if bool(subscription.problem) != bool(problem):
-                problem = subscription.problem
-                display.show_problem(problem, time.monotonic())
+            display.show_problem(subscription.problem, time.monotonic())
             display.tick(time.monotonic(), [bar for bar in subscription.bars() if is_selected(bar, task, attempt)])
     finally:
         display.clear()
