@@ -87,24 +87,17 @@ def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
     code = exit_code_for_error(problem)
     sentence = hide_passwords(str(problem)) or type(problem).__name__
     if ctx.params.get("output") == "json":
+        from meshflow.client.documents import error_document
         from meshflow.strict_json import dumps
 
-        document = {
-            "kind": "error",
-            "v": 1,
-            "id": None,
-            "code": code.name.lower(),
-            "exit_code": int(code),
-            "message": sentence,
-            "hint": getattr(problem, "hint", None) or None,
-        }
+        document = error_document(code.name.lower(), int(code), sentence, problem.hint or None)
         click.echo(dumps(document, ascii_only=True), err=True)
     elif ctx.params.get("log_format") == "json":
-        _log_line(ctx, "ERROR", "; ".join(filter(None, (sentence, getattr(problem, "hint", None)))))
+        _log_line(ctx, "ERROR", "; ".join(filter(None, (sentence, problem.hint))))
     else:
         echo(click.style("error: ", fg="red") + sentence, sys.stderr)
-        if hint := getattr(problem, "hint", None):
-            echo(f"  {hint}", sys.stderr)
+        if problem.hint:
+            echo(f"  {problem.hint}", sys.stderr)
     ctx.exit(code)
 
 

@@ -46,6 +46,11 @@ def listing(kind: str, items: Iterable[Document], **more: Any) -> Document:
     return document(kind, None, items=list(items), **more)
 
 
+def error_document(code: str, exit_code: int, message: str, hint: str | None = None) -> Document:
+    """An error, of a command or of the page."""
+    return document("error", None, code=code, exit_code=exit_code, message=hide_passwords(message), hint=hint)
+
+
 def size(size_bytes: float) -> str:
     """A number of bytes for people, such as `1.5 MiB`."""
     for unit in ("bytes", "KiB", "MiB"):

@@ -25,10 +25,10 @@ from starlette.requests import cookie_parser
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from meshflow.client.documents import error_document
 from meshflow.config.texts import read_text
 from meshflow.errors import UsageError
 from meshflow.web.api import json_response
-from meshflow.web.problems import error_document
 
 TOKEN_NAME = "meshflow_token"
 """The name of the token in cookies, and in addresses behind a proxy. Jupyter takes `token` for its own."""

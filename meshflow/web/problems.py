@@ -1,9 +1,8 @@
 """The errors of the API, as documents and with their HTTP status."""
 
-from meshflow.client.documents import Document, document
+from meshflow.client.documents import Document, error_document
 from meshflow.client.exit_codes import ExitCode, exit_code_for_error
 from meshflow.errors import MeshflowError, StoreError
-from meshflow.passwords import hide_passwords
 
 _STATUSES = {
     ExitCode.NOT_FOUND: 404,
@@ -12,11 +11,6 @@ _STATUSES = {
     ExitCode.USAGE: 400,
     ExitCode.INVALID: 422,
 }
-
-
-def error_document(code: str, exit_code: int, message: str, hint: str | None = None) -> Document:
-    """An error in the JSON form of commands."""
-    return document("error", None, code=code, exit_code=exit_code, message=hide_passwords(message), hint=hint)
 
 
 def describe_error(problem: BaseException) -> tuple[Document, int]:

@@ -14,12 +14,12 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
+from meshflow.client.documents import error_document
 from meshflow.errors import MeshflowError
 from meshflow.web.access import HEALTH, IS_REFUSED, Guard, is_local
 from meshflow.web.api import Api, json_response
 from meshflow.web.files import PAGE
 from meshflow.web.metrics import exposition
-from meshflow.web.problems import error_document
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
