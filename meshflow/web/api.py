@@ -111,7 +111,8 @@ def _query(query: Query) -> Callable[["Api", Request], Awaitable[Response]]:
     """The answer for a view. The mesh is asked in a thread, because this may take a while."""
 
     async def handler(api: Api, request: Request) -> Response:
-        return await run_in_threadpool(lambda: json_response(query(api, request)))
+        asked = QueryRequest(request.path_params, request.query_params)
+        return await run_in_threadpool(lambda: json_response(query(api, asked)))
 
     return handler
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, islice, takewhile
 from operator import attrgetter
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.client.documents import (
     Document,
@@ -18,6 +18,7 @@ from meshflow.client.documents import (
     line_document,
     listing,
     node_document,
+    plan_document,
     pool_document,
     reason_document,
     redacted_arguments,
@@ -45,7 +46,6 @@ from meshflow.web.views import CachedRun, ViewCache
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.views.nodes import NodeReport
     from meshflow.views.run import DagView, RunView, TaskView
 
 _MAX_LISTED = 500
@@ -55,16 +55,13 @@ _MAX_EXPLAINED = 20
 """The maximum number of open runs in a list with reasons for their states."""
 
 
-class QueryRequest(Protocol):
+class QueryRequest(NamedTuple):
     """A request, with the names of HTTP."""
 
-    @property
-    def path_params(self) -> Mapping[str, str]:
-        """The names in the address."""
-
-    @property
-    def query_params(self) -> Mapping[str, str]:
-        """The parameters after the question mark."""
+    path_params: Mapping[str, str] = {}
+    """The names in the address."""
+    query_params: Mapping[str, str] = {}
+    """The parameters after the question mark."""
 
 
 class QueryContext:
@@ -413,7 +410,7 @@ def task(context: QueryContext, request: QueryRequest) -> Document:
 
 def task_detail(
     cached: CachedRun,
-    reports: Sequence["NodeReport"],
+    reports: Sequence[NodeReport],
     dag: str,
     task: str,
     events: Sequence[Document],
@@ -460,8 +457,6 @@ def logs(context: QueryContext, request: QueryRequest) -> Document:
 
 def schedules(context: QueryContext, request: QueryRequest) -> Document:
     """The schedules with their next times."""
-    from meshflow.client.documents import plan_document
-
     items = []
     for plan in context.client.schedules.all():
         with suppress(Exception):  # One bad schedule must not spoil the list.

@@ -11,7 +11,7 @@ import re
 import time
 from collections.abc import Mapping
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from meshflow.client.documents import Document, instant, listing, task_document
 from meshflow.passwords import without_passwords
@@ -22,6 +22,7 @@ from meshflow.version import __version__
 from meshflow.web import queries
 from meshflow.web.artifacts import list_artifacts
 from meshflow.web.files import PAGE
+from meshflow.web.queries import QueryRequest
 from meshflow.web.sources import sources
 
 if TYPE_CHECKING:
@@ -35,13 +36,6 @@ _MAX_FAILURES = 100
 """The number of tasks with failed attempts whose last lines are included, even if they are not the last of the run."""
 
 _POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:"
-
-
-class _Request(NamedTuple):
-    """A request, as from the page."""
-
-    path_params: Mapping[str, str]
-    query_params: Mapping[str, str] = {}
 
 
 def file_name(run: "RunHandle") -> str:
@@ -68,10 +62,10 @@ def _answers(context: queries.QueryContext, run: "RunHandle") -> dict[str, Any]:
         "run": run.id,
         "at": instant(time.time()),
         "version": __version__,
-        address: queries.run(context, _Request(own)),
-        f"{address}/graph": queries.graph(context, _Request(own)),
-        f"{address}/slots": queries.slots(context, _Request(own)),
-        f"{address}/logs": queries.logs(context, _Request(own, {"limit": str(_MAX_LINES)})),
+        address: queries.run(context, QueryRequest(own)),
+        f"{address}/graph": queries.graph(context, QueryRequest(own)),
+        f"{address}/slots": queries.slots(context, QueryRequest(own)),
+        f"{address}/logs": queries.logs(context, QueryRequest(own, {"limit": str(_MAX_LINES)})),
     }
     with context.views.open(run.id) as cached:
         answers[f"{address}/code"] = sources(client, cached.view)
@@ -86,7 +80,7 @@ def _answers(context: queries.QueryContext, run: "RunHandle") -> dict[str, Any]:
         for (dag, task), found in events.items():
             answers[f"{address}/tasks/{dag}/{task}"] = queries.task_detail(cached, reports, dag, task, found, finder)
     for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _relevance(task) <= 1][:_MAX_FAILURES]:
-        answers[f"{address}/logs?task={name}"] = queries.logs(context, _Request(own, {"task": name}))
+        answers[f"{address}/logs?task={name}"] = queries.logs(context, QueryRequest(own, {"task": name}))
     return answers
 
 

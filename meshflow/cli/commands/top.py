@@ -1,7 +1,6 @@
 """`meshflow top`: the mesh on a full screen, as it changes."""
 
 from importlib.util import find_spec
-from types import SimpleNamespace
 
 import click
 
@@ -22,7 +21,7 @@ def top(delay: float) -> None:
 
     with open_client() as client:
         site = queries.QueryContext(client)
-        everything = SimpleNamespace(path_params={}, query_params={})
+        everything = queries.QueryRequest()
 
         def query() -> MeshStatus:
             return MeshStatus(queries.mesh(site, everything), queries.runs(site, everything))
