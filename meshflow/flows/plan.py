@@ -10,7 +10,6 @@ Invariants:
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from heapq import heapify, heappop, heappush
 
 from meshflow.flows.errors import (
     CompositionInvalid,
@@ -91,8 +90,11 @@ def make_plan(flows: Sequence[Flow], outlines: Mapping[str, Outline]) -> Plan:
     if cycle := find_cycle(len(flows), edges):
         path = " -> ".join(flows[index].name for index in [*cycle, cycle[0]])
         raise CompositionInvalid(f"flows wait for each other in a cycle: {path}")
-    steps = [_step(flows[index], parents, outlines) for index in _topological_order(len(flows), edges)]
-    plan = Plan(tuple(steps))
+    steps: dict[str, Step] = {}
+    while waiting := [flow for flow in flows if flow.name not in steps]:
+        first = next(flow for flow in waiting if all(parent in steps for parent in parents[flow.name]))
+        steps[first.name] = _step(first, parents, outlines)
+    plan = Plan(tuple(steps.values()))
     for name, count in Counter(plan.exposed).items():
         if count > 1:
             raise CompositionInvalid(f"two flows would have the parameter {name!r}; rename a flow or a parameter")
@@ -128,21 +130,3 @@ def _step(flow: Flow, parents: Mapping[str, tuple[str, ...]], outlines: Mapping[
     free = [name for name in outlines[flow.name].parameters if name not in flow.mapped_parameters]
     exposed = {name: f"{flow.name}-{name}" for name in free}
     return Step(flow.name, parents[flow.name], flow.mapped_parameters, exposed)
-
-
-def _topological_order(count: int, edges: Sequence[tuple[int, int]]) -> list[int]:
-    """Parents first, and otherwise the lowest number first."""
-    waits = Counter(child for _, child in edges)
-    children: dict[int, list[int]] = {}
-    for parent, child in edges:
-        children.setdefault(parent, []).append(child)
-    free = [index for index in range(count) if not waits[index]]
-    heapify(free)
-    order = []
-    while free:
-        order.append(heappop(free))
-        for child in children.get(order[-1], ()):
-            waits[child] -= 1
-            if not waits[child]:
-                heappush(free, child)
-    return order
