@@ -30,7 +30,6 @@ from collections.abc import (
 )
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import aclosing
-from datetime import datetime
 from functools import partial
 from os import PathLike
 from pathlib import Path
@@ -38,7 +37,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack
 
 from meshflow.client.async_run_handle import AsyncPageRun, AsyncRetryPlan, AsyncRunHandle, awaitable_run
 from meshflow.client.async_wrappers import AsyncSchedules, awaitable
-from meshflow.client.client import Client, PageClient, page_address
+from meshflow.client.client import Client, PageClient, SubmitOptions, page_address
 from meshflow.config.config import Config
 from meshflow.config.durations import Duration, wait_s
 from meshflow.ids import RunId
@@ -200,18 +199,7 @@ class AsyncClient:
         workflow: str | Path | Workflow | WorkflowFunction[...],
         /,
         arguments: Mapping[str, Any] | None = None,
-        *,
-        queue: str = "workflow",
-        keep_data: bool = False,
-        at: datetime | str | None = None,
-        warm: bool = False,
-        keep_going: bool = False,
-        id: str | None = None,
-        here: bool = False,
-        pool: str | None = None,
-        environment: str | Path | None = None,
-        remake: bool = False,
-        trace: bool = False,
+        **options: Unpack[SubmitOptions],
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload

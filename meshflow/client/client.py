@@ -16,7 +16,7 @@ from datetime import datetime
 from os import PathLike
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Never, ParamSpec, Self, TypedDict, TypeVar, Unpack, overload
 from urllib.parse import quote, urlencode
 
 from meshflow.config.config import Config
@@ -49,6 +49,22 @@ T = TypeVar("T")
 K = TypeVar("K")
 
 _alerts_lock = Lock()
+
+
+class SubmitOptions(TypedDict, total=False):
+    """The keywords of `Client.submit` for a workflow."""
+
+    queue: str
+    keep_data: bool
+    at: datetime | str | None
+    warm: bool
+    keep_going: bool
+    id: str | None
+    here: bool
+    pool: str | None
+    environment: str | Path | None
+    remake: bool
+    trace: bool
 
 
 class Client(Session):
@@ -264,18 +280,7 @@ class Client(Session):
         workflow: "str | Path | Workflow | WorkflowFunction[...]",
         /,
         arguments: Mapping[str, Any] | None = None,
-        *,
-        queue: str = "workflow",
-        keep_data: bool = False,
-        at: datetime | str | None = None,
-        warm: bool = False,
-        keep_going: bool = False,
-        id: str | None = None,
-        here: bool = False,
-        pool: str | None = None,
-        environment: str | Path | None = None,
-        remake: bool = False,
-        trace: bool = False,
+        **options: Unpack[SubmitOptions],
     ) -> RunHandle: ...
 
     @overload
@@ -327,31 +332,16 @@ class Client(Session):
         self,
         workflow: "str | Path | Workflow | WorkflowFunction[...]",
         arguments: Mapping[str, Any] | None = None,
-        *,
-        queue: str = "workflow",
-        keep_data: bool = False,
-        at: datetime | str | None = None,
-        warm: bool = False,
-        keep_going: bool = False,
-        id: str | None = None,
-        here: bool = False,
-        pool: str | None = None,
-        environment: str | Path | None = None,
-        remake: bool = False,
-        trace: bool = False,
-        **misplaced: Any,
+        **options: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
 
+        misplaced = {name: value for name, value in options.items() if name not in SubmitOptions.__annotations__}
         if misplaced or not isinstance(arguments, Mapping | None):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
-        submission = find_and_pack(
-            self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm, environment=environment
-        )
-        return self.submit_packed(
-            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace
-        )
+        packing = {name: options.pop(name) for name in ("queue", "keep_data", "warm", "environment") if name in options}
+        return self.submit_packed(find_and_pack(self, workflow, arguments, **packing), **options)
 
     def retry(
         self,
