@@ -4,6 +4,7 @@ For a decorated task, this is its return value, which may be None. For any other
 if this is empty, the task has no result.
 """
 
+from contextlib import suppress
 from typing import Any
 
 from meshflow.flows.errors import EmptyResultError, SelectionFailed, TaskNotInFlowError
@@ -41,10 +42,8 @@ def all_values(run: RunHandle, flow: str) -> dict[str, Any]:
     """The result of each task, by name, without tasks that returned nothing."""
     found = {}
     for name in task_names(run.view()):
-        try:
+        with suppress(EmptyResultError):
             found[name] = task_value(run, name, flow)
-        except EmptyResultError:
-            continue
     return found
 
 

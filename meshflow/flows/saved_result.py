@@ -16,8 +16,8 @@ Invariants:
 
 import random
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import blake2b
@@ -110,14 +110,9 @@ def saved_results(flow: str | None = None, *, client: Session, limit: int | None
     return [ResultRef(each.name, each.id) for each in RESULTS.read(client.ask(RESULTS.all(flow, limit)))]
 
 
-@contextmanager
-def _session(client: Session | None) -> Iterator[Session]:
+def _session(client: Session | None) -> AbstractContextManager[Session]:
     check_blocking(client)
-    if client is not None:
-        yield client
-        return
-    with Session() as own:
-        yield own
+    return Session() if client is None else nullcontext(client)
 
 
 def _canonical(value: object) -> object:

@@ -204,7 +204,7 @@ class StoreThread:
             return group, str(problem)
         except Exception as problem:  # Any error: without this thread, the node would wait forever.
             return group, f"{type(problem).__name__}: {problem}"
-        self._call(self._answer, group, answers)
+        self._call(partial(self._answer, group, answers))
         return [], ""
 
     def _commit_each(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
@@ -222,19 +222,11 @@ class StoreThread:
             self._queue = deque(submission for submission in self._queue if submission.refuse is None)
             if self._is_closing:
                 self._queue.clear()
-        self._call(self._refuse, refused, problem)
+        self._call(partial(self._refuse, refused, problem))
 
-    def _call(
-        self,
-        callback: Callable[[list[_Submission], list[list[Answer]]], None] | Callable[[list[_Submission], str], None],
-        group: list[_Submission],
-        outcome: list[list[Answer]] | str,
-    ) -> None:
-        try:
-            self._loop.call_soon_threadsafe(callback, group, outcome)  # type: ignore[arg-type]
-        except RuntimeError:
-            # The loop has ended before the last answer of the store, so nothing waits for it.
-            return
+    def _call(self, callback: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # The loop has ended before the last answer of the store, so nothing waits for it.
+            self._loop.call_soon_threadsafe(callback)
 
     # --- in the loop's thread ---
 

@@ -154,15 +154,11 @@ def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
 
 def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecord]) -> dict[str, int]:
     """The number of waiting jobs for each queue: runs without an owner, tasks at their owners, and calls."""
-    waiting: dict[str, int] = {}
-    for record in open_jobs:
-        if record.state is State.QUEUED:
-            waiting[record.queue] = waiting.get(record.queue, 0) + 1
+    waiting = Counter(record.queue for record in open_jobs if record.state is State.QUEUED)
     for report in reports:
-        for queue, count in (report.status.waiting if report.status else {}).items():
-            waiting[queue] = waiting.get(queue, 0) + count
+        waiting.update(report.status.waiting if report.status else {})
     for calls in call_counts(reports):
-        waiting[calls.queue] = waiting.get(calls.queue, 0) + calls.waiting
+        waiting[calls.queue] += calls.waiting
     return {queue: count for queue, count in sorted(waiting.items()) if count}
 
 

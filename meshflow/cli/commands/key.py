@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
 import click
@@ -128,8 +128,5 @@ def _key_change() -> "Iterator[tuple[KeyChange, KeyRing]]":
     if own.is_over_ssh:
         raise UsageError(f"the key is changed on a host that has it, not through {own.connect}; type this there")
     ring = KeyRing(runtime_folder(own.name, os.environ), state_path(own.name, os.environ), own.key_file)
-    mesh = open_mesh(config.settings)
-    try:
+    with closing(open_mesh(config.settings)) as mesh:
         yield KeyChange(mesh, ring), ring
-    finally:
-        mesh.close()

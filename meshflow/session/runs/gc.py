@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from meshflow.config.config import Config
 from meshflow.core.upkeep.cleaner import Cleaner, Rule
@@ -33,10 +33,8 @@ def connect_store(
         store = local_store(config, environ, create=False)
         if store is None:
             raise
-        try:
+        with closing(store):
             yield store.perform, lambda node: node[:8]
-        finally:
-            store.close()
         return
     with client:
         yield client.mesh.perform, client.mesh.node_name
