@@ -88,7 +88,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
         "replication/admin.py",
     ),
     "gridfs": ("store/mongo_collections.py",),
-    "bson": tuple(f"store/mongo{part}.py" for part in ("", "_collections", "_errors", "_pipeline")),
+    "bson": tuple(f"store/mongo{part}.py" for part in ("", "_collections", "_encoding", "_errors", "_pipeline")),
     "zmq": ("network/",),
     "hiredis": ("keyspace/redis_port.py",),
     "lupa": ("keyspace/lua.py",),

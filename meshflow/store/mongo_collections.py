@@ -231,10 +231,6 @@ class Files:
         self._guard()
         self._chunks.delete_many({"files_id": {"$gte": prefix, "$lt": prefix[:-1] + ";"}})  # ";" follows ":"
 
-    def is_reference(self, value: object) -> bool:
-        """Whether a value is an id of a pickle from Lightflow."""
-        return isinstance(value, ObjectId)
-
 
 def _upsert(write: Callable[[], T]) -> T:
     """If two upserts of one `_id` run at the same time, one inserts. The other finds the document when repeated."""

@@ -93,7 +93,7 @@ class MongoDocuments:
             if doc is None:
                 return None
             missing: list[object] = []
-            sections = {name: self._load_large_values(self._section(doc, name), missing) for name in SECTIONS}
+            sections = {name: self._load_large_values(section_of(doc, name), missing) for name in SECTIONS}
             if not missing:
                 return CreateDocument(run, sections, tuple(doc.get("tokens", ())))
         raise StoreUnavailable(f"the document of run {run!r} cannot be read: its file {missing[0]} is missing")
@@ -135,7 +135,7 @@ class MongoDocuments:
         for _ in range(_MAX_ATTEMPTS):
             before = self._with_files(run, [value for _, value in items], change)
             if before is not None:
-                self._files.delete(references_in(self._section(before, request.section)))
+                self._files.delete(references_in(section_of(before, request.section)))
                 return True
             tree = self._read(run, request.section, paths)
             if tree is None:
@@ -211,10 +211,7 @@ class MongoDocuments:
         """A section of a document, reduced to the given paths, without its large values; None if there is no
         document."""
         document = self._table.read({"_id": document_id(run)}, [field_path(section, path[:1]) for path in paths])
-        return None if document is None else self._section(document, section)
-
-    def _section(self, document: Bson, section: str) -> Tree:
-        return section_of(document, section, self._files.is_reference)
+        return None if document is None else section_of(document, section)
 
     def _with_files(self, run: RunId, tree: object, write: Callable[[Any], T | None]) -> T | None:
         """Store the large values of a tree, including those of another document, and write its form. If this write has

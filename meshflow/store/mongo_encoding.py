@@ -14,6 +14,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from bson import ObjectId
+
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import Pickled, UpdateRun
@@ -69,31 +71,30 @@ def encode_tree(tree: object, put_file: Callable[[bytes | LargeValueRef], str]) 
             return tree
 
 
-def decode_tree(doc: Any, is_reference: Callable[[Any], bool]) -> object:
-    """The tree for a stored form, with a LargeValueRef for each value in GridFS. `is_reference` recognises Lightflow's
-    references to pickles in GridFS."""
+def decode_tree(doc: Any) -> object:
+    """The tree for a stored form, with a LargeValueRef for each value in GridFS."""
     match doc:
         case {"__meshflow_pickle__": data}:
             return Pickled(data)
         case {"__meshflow_file__": reference, "holds": holds}:
             return LargeValueRef(reference, is_pickled=holds == "pickle")
         case dict():
-            return {unescape_field(name): decode_tree(item, is_reference) for name, item in doc.items()}
+            return {unescape_field(name): decode_tree(item) for name, item in doc.items()}
         case list():
-            return [decode_tree(item, is_reference) for item in doc]
+            return [decode_tree(item) for item in doc]
         case bool():
             return doc
         case int():
             return int(doc)  # 64-bit numbers are of a subclass.
-        case _ if is_reference(doc):
+        case ObjectId():  # Lightflow's reference to a pickle in GridFS.
             return LargeValueRef(doc, is_pickled=True)
         case _:
             return doc
 
 
-def section_of(document: Bson, section: str, is_reference: Callable[[Any], bool]) -> Tree:
+def section_of(document: Bson, section: str) -> Tree:
     """The tree of a section, as far as the document was read."""
-    tree = decode_tree(document.get(section, {}), is_reference)
+    tree = decode_tree(document.get(section, {}))
     return tree if isinstance(tree, dict) else {}
 
 
@@ -152,7 +153,7 @@ def encode_run(record: RunRecord) -> Bson:
 
 def decode_run(doc: Bson) -> RunRecord:
     """The run record for a stored form."""
-    changes = {name: decode_tree(doc[name], lambda _: False) for name in PROGRESS}
+    changes = {name: decode_tree(doc[name]) for name in PROGRESS}
     changes |= {"state": State(doc["state"]), "stop": Stop(doc["stop"])}
     return replace(wire.decode(RunRecord, doc["created"]), **changes)
 

@@ -117,7 +117,7 @@ def test_distinct_names_escape_to_distinct_fields(one: str, other: str) -> None:
     )
 )
 def test_any_tree_round_trips_through_stored_form(tree: object) -> None:
-    assert decode_tree(encode_tree(tree, lambda data: "file"), lambda value: False) == tree
+    assert decode_tree(encode_tree(tree, lambda data: "file")) == tree
 
 
 def test_large_values_are_put_into_files_and_referred_to() -> None:
@@ -128,7 +128,7 @@ def test_large_values_are_put_into_files_and_referred_to() -> None:
         return f"file-{len(files)}"
 
     large = b"x" * (LARGE_BYTES + 1)
-    tree = decode_tree(encode_tree({"a": [large, {"b": Pickled(large)}], "c": large[1:]}, put), lambda value: False)
+    tree = decode_tree(encode_tree({"a": [large, {"b": Pickled(large)}], "c": large[1:]}, put))
     assert tree == {"a": [LargeValueRef("file-1", False), {"b": LargeValueRef("file-2", True)}], "c": large[1:]}
     assert references_in(tree) == ["file-1", "file-2"]
     assert files == [large, large]
