@@ -160,48 +160,34 @@ def prepare(
     """
     declared = environments.for_run(environment)
     with environments.packing_with(declared):
-        packed = _prepare(config, workflow, arguments, queue, keep_data, warm, deferred, on_load, connect)
+        source = resolve(workflow, config)
+        match source:
+            case Script():
+                loaded = load_script(source, config, arguments, queue=queue, keep_data=keep_data)
+                on_load(loaded)
+                packed = pack(loaded, warm=warm, deferred=deferred)
+            case Function(function):
+                check_not_importing(function.function.__code__.co_filename)
+                function.check_known(arguments or {})
+                loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
+                packed = pack(loaded, arguments, warm=warm, deferred=deferred)
+            case Loaded(loaded):
+                packed = pack(loaded, arguments, warm=warm, deferred=deferred)
+            case _ if deferred:
+                raise UsageError(
+                    f"a watch needs a Python script or function, and {str(workflow)!r} is neither; a program can "
+                    "submit it for each file, with --id"
+                )
+            case Composition() | Template():
+                _refuse_warm(workflow, warm)
+                packed = pack_file(source, config, arguments, queue)
+            case Registered():
+                flow = _fetch_registered(source, connect)
+                _refuse_warm(workflow, warm)
+                packed = _with_spec(flow.pack(arguments), queue=queue)
     if declared.of_run and (packed.has_parts or packed.spec.environment != declared.of_run):
         raise UsageError(f"{str(workflow)!r} is made of flows, whose tasks must name their environments themselves")
     return packed
-
-
-def _prepare(
-    config: Config,
-    workflow: Reference,
-    arguments: Mapping[str, Any] | None,
-    queue: str,
-    keep_data: bool,
-    warm: bool,
-    deferred: Sequence[str],
-    on_load: Callable[[Workflow], None],
-    connect: "Connect | None",
-) -> Submission:
-    source = resolve(workflow, config)
-    match source:
-        case Script():
-            loaded = load_script(source, config, arguments, queue=queue, keep_data=keep_data)
-            on_load(loaded)
-            return pack(loaded, warm=warm, deferred=deferred)
-        case Function(function):
-            check_not_importing(function.function.__code__.co_filename)
-            function.check_known(arguments or {})
-            loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
-            return pack(loaded, arguments, warm=warm, deferred=deferred)
-        case Loaded(loaded):
-            return pack(loaded, arguments, warm=warm, deferred=deferred)
-        case _ if deferred:
-            raise UsageError(
-                f"a watch needs a Python script or function, and {str(workflow)!r} is neither; a program can submit "
-                "it for each file, with --id"
-            )
-        case Composition() | Template():
-            _refuse_warm(workflow, warm)
-            return pack_file(source, config, arguments, queue)
-        case Registered():
-            flow = _fetch_registered(source, connect)
-            _refuse_warm(workflow, warm)
-            return _with_spec(flow.pack(arguments), queue=queue)
 
 
 def find_and_pack(
