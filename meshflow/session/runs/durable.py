@@ -9,7 +9,7 @@ from meshflow.packing.calls import accepts, check_keywords, load_results, unpack
 from meshflow.packing.datasets import load_data
 from meshflow.packing.submission import Submission, pack_dag
 from meshflow.protocol.records import State
-from meshflow.session.runs.results import Ask, Fetch, all_results, failure_of
+from meshflow.session.runs.results import Ask, Fetch, failure_of, result_readers
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
@@ -44,7 +44,7 @@ def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetc
         )
     if view.state is not State.COMPLETED and not return_exceptions:
         raise failure_of(view)
-    found = all_results(ask, view, dag, fetch=fetch)
+    found = {name: read(None, fetch) for name, read in result_readers(ask, view, dag).items()}
     results: list[Any] = []
     for name in tasks:
         if name not in found:

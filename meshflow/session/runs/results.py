@@ -148,18 +148,6 @@ def find_result(
     ]
 
 
-def all_results(
-    ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None, *, fetch: "Fetch | None" = None
-) -> dict[str, Pickle]:
-    """The pickled results of all completed tasks in the dag run with this name, by task name. `names`: only these
-    tasks; None: all.
-
-    Raises:
-        NotFound: they were removed.
-    """
-    return {name: read(None, fetch) for name, read in _readers(ask, view, dag, names).items()}
-
-
 def available_results(
     ask: Ask,
     view: RunView,
@@ -169,18 +157,20 @@ def available_results(
     request_save: RequestSave | None = None,
     fetch: "Fetch | None" = None,
 ) -> dict[str, Pickle]:
-    """As `all_results`, without those that no longer exist."""
+    """What `result_readers` read, without the results that no longer exist."""
     found: dict[str, Pickle] = {}
     with suppress(NotFound):
-        for name, read in _readers(ask, view, dag, names).items():
+        for name, read in result_readers(ask, view, dag, names).items():
             with suppress(NotFound):
                 found[name] = read(request_save, fetch)
     return found
 
 
-def _readers(
-    ask: Ask, view: RunView, dag: str, names: Collection[str] | None
+def result_readers(
+    ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None
 ) -> dict[str, Callable[[RequestSave | None, "Fetch | None"], Pickle]]:
+    """By task name, a function that reads the pickled result of each completed task in the dag run with this name.
+    `names`: only these tasks; None: all. It and the functions raise NotFound for what was removed."""
     if dag not in view.dags:
         return {}
     run, tasks = view.dags[dag].run, view.dags[dag].tasks
