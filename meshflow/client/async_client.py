@@ -53,7 +53,7 @@ from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription, Subscription
-from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.handle import RetryOptions, RunHandle
 from meshflow.views.follower import RunUpdate
 
 if TYPE_CHECKING:
@@ -315,23 +315,11 @@ class AsyncClient:
         self,
         run: str | RunHandle | AsyncRunHandle,
         arguments: Mapping[str, Any] | None = None,
-        *,
-        same_code: bool = False,
-        rerun_at_most_once: bool = False,
-        again: str | Sequence[str] = (),
-        keep_going: bool = False,
-        remake: bool = False,
+        **options: Unpack[RetryOptions],
     ) -> AsyncRunHandle:
         """Run incomplete and changed tasks of a run again, as a new run; as `RunHandle.retry`."""
         handle = await self.run(run) if isinstance(run, str) else self.wrap(run) if isinstance(run, RunHandle) else run
-        return await handle.retry(
-            arguments,
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        return await handle.retry(arguments, **options)
 
     @copies_arguments
     async def plan_retry(

@@ -6,11 +6,11 @@ Requests run in the thread of the client. Waiting and following take no thread: 
 import asyncio
 import inspect
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import aclosing, suppress
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack, cast
 from weakref import WeakSet
 
 from meshflow.client.async_wrappers import AsyncDocument, AsyncWrapper, awaitable
@@ -23,7 +23,7 @@ from meshflow.queue.models import JobEvent
 from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription
-from meshflow.session.runs.handle import RetryPlan, RunHandle
+from meshflow.session.runs.handle import RetryOptions, RetryPlan, RunHandle
 from meshflow.session.runs.unserved_queues import QueueMonitor, check_intervals
 from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
@@ -209,25 +209,10 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
 
     @copies_arguments
     async def plan_retry(
-        self,
-        arguments: Mapping[str, Any] | None = None,
-        *,
-        same_code: bool = False,
-        rerun_at_most_once: bool = False,
-        again: str | Sequence[str] = (),
-        keep_going: bool = False,
-        remake: bool = False,
+        self, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]
     ) -> "AsyncRetryPlan":
         """The plan of a `retry`; as `RunHandle.plan_retry`."""
-        return await self._client.plan_retry(
-            self,
-            arguments,
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        return await self._client.plan_retry(self, arguments, **options)
 
     async def _read(self, method: Callable[..., Iterable[T]], **keywords: object) -> AsyncGenerator[T, None]:
         for item in await self._perform(lambda: list(method(**keywords))):

@@ -26,7 +26,7 @@ from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Request
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.handle import RetryOptions, RunHandle
 from meshflow.session.runs.session import Session, given_config
 from meshflow.views.references import LAST
 
@@ -344,15 +344,7 @@ class Client(Session):
         return self.submit_packed(find_and_pack(self, workflow, arguments, **packing), **options)
 
     def retry(
-        self,
-        run: str | RunHandle,
-        arguments: Mapping[str, Any] | None = None,
-        *,
-        same_code: bool = False,
-        rerun_at_most_once: bool = False,
-        again: str | Sequence[str] = (),
-        keep_going: bool = False,
-        remake: bool = False,
+        self, run: str | RunHandle, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]
     ) -> RunHandle:
         """Run the tasks of a run again that did not complete or have changed, as a new run; see `RunHandle.retry`.
 
@@ -360,14 +352,7 @@ class Client(Session):
             NotFound, Ambiguous: as `run`.
         """
         handle = run if isinstance(run, RunHandle) else self.run(run)
-        return handle.retry(
-            arguments,
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        return handle.retry(arguments, **options)
 
     def plan_retry(
         self, run: str | RunHandle | RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any

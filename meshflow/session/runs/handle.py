@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack
 
 from meshflow.config.durations import Duration, wait_s
 from meshflow.core.run import notes
@@ -76,6 +76,16 @@ class RetryPlan(Protocol):
 
     def document(self) -> dict[str, object]:
         """The plan as a document for programs."""
+
+
+class RetryOptions(TypedDict, total=False):
+    """The keywords of `RunHandle.retry`."""
+
+    same_code: bool
+    rerun_at_most_once: bool
+    again: str | Sequence[str]
+    keep_going: bool
+    remake: bool
 
 
 @former_names(ended_as="record_end")
@@ -403,16 +413,7 @@ class RunHandle:
         """Let a paused run continue. Returns False if the run has already ended."""
         return self._pause(None)
 
-    def retry(
-        self,
-        arguments: Mapping[str, Any] | None = None,
-        *,
-        same_code: bool = False,
-        rerun_at_most_once: bool = False,
-        again: str | Sequence[str] = (),
-        keep_going: bool = False,
-        remake: bool = False,
-    ) -> "RunHandle":
+    def retry(self, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]) -> "RunHandle":
         """Run the tasks again that did not complete or have changed, and all tasks that depend on them. Returns the new
         run.
 
@@ -430,42 +431,18 @@ class RunHandle:
             NoMesh, StoreUnavailable: the mesh or its store did not answer. The new run may exist all the same: the text
                 contains its id.
         """
-        planned = self.plan_retry(
-            arguments,
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        planned = self.plan_retry(arguments, **options)
         for doubt in planned.doubts:
             warnings.warn(doubt, stacklevel=2)
         return planned.start()
 
-    def plan_retry(
-        self,
-        arguments: Mapping[str, Any] | None = None,
-        *,
-        same_code: bool = False,
-        rerun_at_most_once: bool = False,
-        again: str | Sequence[str] = (),
-        keep_going: bool = False,
-        remake: bool = False,
-    ) -> RetryPlan:
+    def plan_retry(self, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]) -> RetryPlan:
         """The plan of a `retry`. `str()` of it lists the tasks that would run again, and why. Its method `start()`
         starts the new run.
 
         Raises: as `retry`.
         """
-        return self._client.plan_retry(
-            self._client.load(self.id),
-            arguments,
-            same_code=same_code,
-            rerun_at_most_once=rerun_at_most_once,
-            again=again,
-            keep_going=keep_going,
-            remake=remake,
-        )
+        return self._client.plan_retry(self._client.load(self.id), arguments, **options)
 
     def _pause(self, at: float | None) -> bool:
         accepted = self._client.ask(PauseRun(self.id, at)) is True
