@@ -92,3 +92,8 @@ def test_unpicklable_argument_raises_before_sending() -> None:
 
     with pytest.raises(PickleFailed):
         pack_calls(math.sqrt, [(threading.Lock(),)])
+
+
+def test_an_option_that_the_function_would_take_too_is_named() -> None:
+    with pytest.warns(UserWarning, match="duration=5 is an option of map_durable"):
+        pack_calls(lambda x, duration=None: x, [(1,)], duration=5)

@@ -1,5 +1,6 @@
 """Calls of a function as a run: `Client.map_durable` creates it, and `RunHandle.results` reads it."""
 
+import warnings
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -28,9 +29,22 @@ def pack_calls(
     names = [*names_for(For.DURABLE_CALLS), *(former for former in FORMER_NAMES if not accepts(function, former))]
     options = named_options(For.DURABLE_CALLS, {word: keywords.pop(word) for word in names if word in keywords})
     check_keywords(function, keywords, For.DURABLE_CALLS)
+    _warn_of_taken(function, {"name": name, **options})
     dag = calls_dag(function, rows, keywords=keywords, **options)
     function_name: str = getattr(function, "__name__", type(function).__name__)
     return pack_dag(name or function_name, dag, function=function)
+
+
+def _warn_of_taken(function: Callable[..., object], options: dict[str, Any]) -> None:
+    """`Client.map` would give these keywords to the function."""
+    for word, value in options.items():
+        is_given = value is not None and (word, value) != ("queue", "task")
+        if is_given and accepts(function, word) and not accepts(function, "any other keyword"):
+            warnings.warn(
+                f"{word}={value!r:.80} is an option of map_durable, and the function does not get it, although it has "
+                f"such a parameter; to pass it on, map functools.partial(function, {word}=...)",
+                stacklevel=4,
+            )
 
 
 def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetch: "Fetch | None" = None) -> list[Any]:
