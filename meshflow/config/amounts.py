@@ -7,7 +7,6 @@ ValueError whose message follows the name and the value: "memory is 'lots', but 
 
 import math
 import re
-import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
@@ -39,7 +38,10 @@ def read(name: str, reader: Callable[[Any], T], value: object) -> T:
 def is_length(value: Any) -> bool:
     """Whether it is a finite number, 0 or more."""
     is_real = type(value) is not bool and hasattr(value, "__float__") and not hasattr(value, "__len__")
-    return is_real and bool(0 <= value <= sys.float_info.max)
+    try:
+        return is_real and bool(value >= 0) and math.isfinite(value)
+    except (TypeError, OverflowError):  # It is a timedelta of NumPy, or huge.
+        return False
 
 
 def is_number(value: Any) -> bool:
