@@ -144,8 +144,8 @@ def on_getcwd(recording: Recording, frame: FrameType | None) -> None:
 
 def on_chdir(recording: Recording, frame: FrameType | None, path: object) -> None:
     """The current folder is changed."""
-    if frames.is_observed(frame):
-        _absolute(recording, path)
+    if frames.is_observed(frame) and (absolute := _absolute(recording, path)):
+        recording.add_links([absolute])
 
 
 def on_link(recording: Recording, frame: FrameType | None, path: object) -> None:

@@ -7,7 +7,7 @@ the snapshot have their path in it as their name, so a record also holds for ano
 import os
 import re
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
@@ -79,10 +79,19 @@ def _outside_name(path: str, roots: tuple[str, ...]) -> str:
     return path if is_own else ""
 
 
+def with_parents(path: str) -> Iterator[str]:
+    """An absolute path, and the folders above it except the root."""
+    while path.strip("/"):
+        yield path
+        path = os.path.dirname(path)
+
+
 def is_of_system(path: str) -> bool:
     """Whether even a trace leaves this path out: it tells where a program runs, or it comes and goes by itself."""
     caches = os.path.expanduser("~/.cache/"), os.path.join(os.environ.get("XDG_CACHE_HOME") or "/var/cache", "")
-    return bool(_is_scratch(f"{path}/")) or (path.startswith((*_OF_HOST, *caches)) and not dependency_name(path))
+    if _is_scratch(f"{path}/"):
+        return True
+    return path.startswith((*_OF_HOST, *caches)) and not path.startswith("/dev/shm/") and not dependency_name(path)
 
 
 def encode_record(found: Sequence[Dependency]) -> bytes:

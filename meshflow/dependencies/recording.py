@@ -13,13 +13,12 @@ import glob
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
-from pathlib import PurePath
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice, takewhile
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.named_files import NamedFiles
-from meshflow.dependencies.paths import CodeVersion, dependency_name
+from meshflow.dependencies.paths import CodeVersion, dependency_name, with_parents
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
 
@@ -122,6 +121,16 @@ class Recording:
         found = states.status_of(path)
         if found is not None and self._is_recent(found) and is_since(found.st_ctime_ns, self.started_ns):
             self._recent[name] = None
+
+    def add_links(self, paths: Iterable[str]) -> None:
+        """The attempt has followed the symbolic links on the ways to these paths."""
+        seen, ways = set[str](), [*filter(dependency_name, paths)]
+        for way in ways:
+            for path in takewhile(lambda each: each not in seen, with_parents(way)):
+                seen.add(path)
+                if target := states.link_state(path):
+                    self.add(Kind.LINK, path, target)
+                    ways.append(os.path.normpath(os.path.join(os.path.dirname(path), target)))
 
     def add_write(self, path: str) -> None:
         """The attempt is about to write, make or remove a path."""
@@ -233,7 +242,7 @@ class Recording:
 
     def _is_output(self, path: str, min_bytes: int = 0) -> bool:
         """Whether the attempt has changed this file itself. Below `min_bytes`, its size proves nothing."""
-        ancestors = [path, *map(str, PurePath(path).parents)]
+        ancestors = [*with_parents(path)]
         if any(each in self._inputs for each in ancestors):
             return False
         found = states.status_of(path)

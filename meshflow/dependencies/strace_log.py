@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from meshflow.dependencies.paths import WORKING_FOLDER
+
 OPTIONS = (
     *("--follow-forks", "--seccomp-bpf", "--output-append-mode", "--decode-fds=path", "--string-limit=0"),
     *("--quiet=all", "--signal=none", "--status=successful,failed"),
@@ -20,7 +22,7 @@ _DESCRIPTOR = re.compile(r"\d+<((?:[^>\\]|\\.)*)>")
 
 _FORKS = ("fork", "vfork", "clone", "clone3")
 _CHANGES = ("creat", "rename", "unlink", "rmdir", "mkdir", "mknod", "truncate")
-_LOOKS = ("stat", "lstat", "newfstatat", "fstatat", "access", "faccessat", "open", "link")
+_LOOKS = ("stat", "lstat", "newfstatat", "fstatat", "access", "faccessat", "open", "link", "readlink")
 """The beginnings of the names of calls."""
 _LOOKS_OF_IMPORT = 3
 """Python looks at a folder so often before it lists it for its imports."""
@@ -95,6 +97,7 @@ class _Reader:
         if name == "start":
             self._folder = os.fsdecode(bytes.fromhex(arguments))
             self._processes[pid] = _Process(self._folder)
+            self._found.read[self._folder] = None
         elif process is None:
             self._early.setdefault(pid, []).append(call)
         elif error:
@@ -107,7 +110,7 @@ class _Reader:
         elif name.startswith(("getdents", "fchdir")):
             self._add_descriptor(process, name, arguments, int(result))
         elif paths := self._paths(process, arguments):
-            if opened and self._has_links:  # Its own links may lead out of its working folder.
+            if opened and self._has_links and WORKING_FOLDER in paths[0]:  # Its own links may lead out of there.
                 paths = [_decoded(opened)]
             self._add_paths(process, name, paths, arguments.rpartition('"')[2])
 
@@ -128,6 +131,8 @@ class _Reader:
             if name:
                 start = _decoded(start) or process.folder
                 path = os.path.join(start, _decoded(name))
+                if "/.." in path:  # The folders before the dots may be links.
+                    self._found.read[os.path.normpath(path.partition("/..")[0] or "/")] = None
                 paths.append(os.path.realpath(path) if "/.." in path else os.path.normpath(path))
                 if name[0] != "/":
                     self._found.relative[paths[-1]] = None
@@ -152,6 +157,7 @@ class _Reader:
             process.looked_at, process.look_count = path, 0
         if name == "chdir":
             process.folder = path
+            found.read[path] = None
         elif name.startswith("exec"):
             found.read[path] = found.started[path] = None
         elif name.startswith(_CHANGES):

@@ -23,7 +23,7 @@ from typing import IO, Any
 from meshflow.core.run import notes
 from meshflow.dependencies import commands, states, strace_log
 from meshflow.dependencies.named_files import is_file, read_text
-from meshflow.dependencies.paths import CodeVersion, dependency_name, is_of_system
+from meshflow.dependencies.paths import CodeVersion, dependency_name, is_of_system, with_parents
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
@@ -146,6 +146,7 @@ class Trace:
         read = (each.name for each in used if each.kind is Kind.READ and each.name[0] == "/" and not each.detail)
         self._undeclared = [path for path in read if not path.endswith(declared) and not _is_software(path)]
         events += [*_problems(found), *used]
+        self._recording.add_links([*found.read, *found.written, *found.missing])
         here = os.path.join(os.getcwd(), "")
         if any(path.startswith(here) and dependency_name(path) and is_file(path) for path in found.relative):
             events.append(Dependency(Kind.CWD, os.getcwd()))
@@ -174,7 +175,7 @@ class Trace:
                 name = dependency_name(path)
                 yield Dependency(Kind.READ, name or path, recording.former_state(path), "" if name else POSSIBLE)
         for path in filter(dependency_name, found.missing):
-            if changed.isdisjoint(_with_parents(path)):
+            if changed.isdisjoint(with_parents(path)):
                 yield Dependency(Kind.EXISTS, dependency_name(path), ABSENT)
         changed |= parents
         for path in filter(dependency_name, _listed(found)):
@@ -190,7 +191,7 @@ def variables_of(environment: Mapping[Any, Any] | None) -> dict[str, str]:
 
 
 def _is_software(path: str) -> bool:
-    marks = (f"{folder}/{name}" for folder in _with_parents(path) for name in ("conda-meta", "pyvenv.cfg"))
+    marks = (f"{folder}/{name}" for folder in with_parents(path) for name in ("conda-meta", "pyvenv.cfg"))
     return ".so" in PurePath(path).suffixes or any(map(os.path.exists, marks))
 
 
@@ -205,12 +206,6 @@ def _interpreters(programs: Mapping[str, None]) -> list[str]:
     """Those that the kernel has started for scripts."""
     lines = (read_text(path).partition("\n")[0] for path in programs)
     return [word for line in lines if line.startswith("#!") for word in line[2:].split()[:1]]
-
-
-def _with_parents(path: str) -> Iterator[str]:
-    while path != "/":
-        yield path
-        path = os.path.dirname(path)
 
 
 def _listed(found: strace_log.Accesses) -> list[str]:

@@ -138,3 +138,23 @@ def test_a_module_of_the_run_that_a_traced_program_imports_holds_until_it_is_edi
     assert [ran(mesh, "--trace")[0] for _ in range(2)] == [["a"], []]
     mesh.write("far.py", "GAIN = 2")
     assert "far.py has changed" in mesh.cli("run", "flow.py", "--dry-run").stdout
+
+
+def test_a_link_that_a_traced_command_follows_counts(mesh: RealMesh) -> None:
+    ways = [
+        "(cd {}/current; cat f)",
+        "realpath {}/current",
+        "tar -C {}/current -c f",
+        "cat {}/current/a/../f",
+    ]
+    steps = [f"ShellTask('s{n}', '{way.format(mesh.work)} > {n}', outputs=['{n}'])()" for n, way in enumerate(ways)]
+    mesh.write("flow.py", HEAD + WORKFLOW + "".join(f"    {step}\n" for step in steps))
+    for version in ("v1", "v2"):
+        (mesh.work / version / "a").mkdir(parents=True)
+        mesh.write(f"{version}/f", version)
+    (mesh.work / "current").symlink_to("v1")
+    ran(mesh, "--trace")
+    assert "4 kept" in mesh.cli("run", "flow.py", "--dry-run").stdout
+    (mesh.work / "current").unlink()
+    (mesh.work / "current").symlink_to("v2")
+    assert "4 would run" in mesh.cli("run", "flow.py", "--dry-run").stdout

@@ -23,7 +23,8 @@ class Topic(NamedTuple):
 
     def sentence(self, details: Iterable[str]) -> str:
         """The one for people."""
-        return f"{self.start}{' and '.join(sorted(dict.fromkeys(details)))}; {self.advice}"
+        *others, last = sorted(dict.fromkeys(details))
+        return f"{self.start}{', '.join(others)}{' and ' if others else ''}{last}; {self.advice}"
 
 
 FOLDER = Topic("tasks have used relative paths in ", "to start them in your folder, submit with --here (here=True)")

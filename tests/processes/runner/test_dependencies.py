@@ -97,3 +97,15 @@ def test_the_target_of_a_link_in_a_working_folder_counts(single: SupervisorBench
 def test_a_question_for_access_counts(single: SupervisorBench, tmp_path: Path) -> None:
     path = f"{tmp_path}/mask"
     assert files(recorded(single, lambda: os.access(path, os.R_OK)), tmp_path) == [(Kind.EXISTS, "mask")]
+
+
+def test_a_folder_that_a_task_enters_through_links_counts_by_them(single: SupervisorBench, tmp_path: Path) -> None:
+    (tmp_path / "v1" / "cal").mkdir(parents=True)
+    (tmp_path / "stable").symlink_to("v1")
+    (tmp_path / "current").symlink_to("stable")
+    folder = f"{tmp_path}/current/cal"
+    found = recorded(single, lambda: os.chdir(folder))
+    assert files(found, tmp_path) == [
+        (Kind.LINK, "current"),
+        (Kind.LINK, "stable"),
+    ]

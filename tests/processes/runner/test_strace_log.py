@@ -24,7 +24,7 @@ def test_names_are_decoded_and_are_never_taken_for_flags():
         '1  openat(AT_FDCWD</work>, "log", O_WRONLY|O_CREAT|O_APPEND, 0666) = 3</work/log>\n'
         '1  renameat2(AT_FDCWD</work>, "a", AT_FDCWD</work>, "/b", RENAME_NOREPLACE) = 0\n'
     )
-    assert [*found.read] == ['/da>ta/é "O_WRONLY") = 3']
+    assert [*found.read] == ["/work", '/da>ta/é "O_WRONLY") = 3']
     assert ([*found.appended], [*found.written]) == (["/work/log"], ["/work/a", "/b"])
 
 
