@@ -60,7 +60,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.member import NO_STORE, STARVED
-from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Message, Output, Returned
+from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
@@ -74,7 +74,6 @@ from meshflow.protocol.requests import (
     Refused,
     Request,
     SetFields,
-    WriteOutput,
 )
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
@@ -410,8 +409,7 @@ class NodeLoop:
             elif found.problem:
                 self._fail(job.attempt, found.problem)
             else:
-                self.node.reported(Returned(job.attempt, lacks=found.keys), self._now())
-                self._wake()
+                self.reported(Returned(job.attempt, lacks=found.keys))
 
         self._fetching[job.attempt] = job
         self._blobs.get(job, fetched)
@@ -447,19 +445,9 @@ class NodeLoop:
         now = time.time()
         self.finished(Finished(attempt, State.FAILED, Value(), None, reason, now, now))
 
-    def output(self, attempt: Attempt, chunk: WriteOutput) -> None:
-        """A task printed something."""
-        self.node.reported(Output(attempt, chunk), self._now())
-        self._wake()
-
-    def split_off(self, attempt: Attempt, started_count: int) -> None:
-        """A batch of calls continues with only its first calls."""
-        self.node.reported(Returned(attempt, started_count=started_count), self._now())
-        self._wake()
-
-    def completed(self, completed: Completed) -> None:
-        """Attempts of a pack completed, with small results."""
-        self.node.reported(completed, self._now())
+    def reported(self, report: Report) -> None:
+        """Pass a report about attempts to the core."""
+        self.node.reported(report, self._now())
         self._wake()
 
     def finished(self, finished: Finished, result: MemoryFile | None = None, *, persist: bool = False) -> None:
@@ -473,9 +461,9 @@ class NodeLoop:
             return
         if is_sent or (result is None and len(finished.value.inline) <= INLINE_BYTES):
             if finished.rows:
-                save_rows(self._large, finished, INLINE_BYTES, self._report_finished)
+                save_rows(self._large, finished, INLINE_BYTES, self.reported)
             else:
-                self._report_finished(finished)
+                self.reported(finished)
             return
         report, split = replace(finished, value=Value()), finished if finished.rows else None
         earlier = b"" if result is None else finished.value.inline  # of a batch of calls
@@ -485,17 +473,13 @@ class NodeLoop:
             if isinstance(value, Refused):
                 self._fail(report.attempt, f"its result cannot be kept: {value.reason}")
             elif split is not None:
-                self._report_finished(with_file(split, value))
+                self.reported(with_file(split, value))
             else:
-                self._report_finished(replace(report, value=replace(value, inline=earlier)))
+                self.reported(replace(report, value=replace(value, inline=earlier)))
 
         data, must_store = result or finished.value.inline, self.node.must_store(finished)
         self._stalls.saving[report.attempt] = value_key(report.attempt, persist=persist)
         self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
-
-    def _report_finished(self, finished: Finished) -> None:
-        self.node.reported(finished, self._now())
-        self._wake()
 
     def terminated(self, finished: Finished) -> None:
         """Another program has ended a task process with SIGTERM. Service managers and batch systems send this signal to

@@ -19,7 +19,7 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import ChainJob, Input, PackJob, TaskJob
-from meshflow.protocol.messages import Completed, Finished
+from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob, Request, WriteOutput
@@ -61,6 +61,16 @@ class SupervisorBench:
         self._news = asyncio.Event()
 
     # --- SupervisorEvents ---
+
+    def reported(self, report: Completed | Output | Returned) -> None:
+        """Heard from the executor."""
+        match report:
+            case Completed():
+                self.completed(report)
+            case Output():
+                self.output(report.attempt, report.chunk)
+            case Returned():
+                self.split_off(report.attempt, report.started_count)
 
     def output(self, attempt: Attempt, chunk: WriteOutput) -> None:
         """Heard from the executor."""

@@ -45,7 +45,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
-from meshflow.protocol.messages import Completed, Finished
+from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.protocol.resources import MEMORY, amounts_of
@@ -74,11 +74,11 @@ TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob
 
 
 class SupervisorEvents(Protocol):
-    """Called about running tasks. After `finished`, `terminated` or `completed`, there are no more calls for this
-    attempt."""
+    """Called about running tasks. After the end of an attempt, there are no more calls for it."""
 
-    def output(self, attempt: Attempt, chunk: WriteOutput) -> None:
-        """The task printed something."""
+    def reported(self, report: Completed | Output | Returned) -> None:
+        """Attempts of a pack completed, a task printed something, or a job is returned: the rest of a batch of calls
+        that takes long, or an attempt behind others in a chain."""
 
     def signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: bytes | None
@@ -88,15 +88,8 @@ class SupervisorEvents(Protocol):
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """The task has sent a request to the store. It must be answered with `Supervisor.answer`."""
 
-    def split_off(self, attempt: Attempt, started_count: int) -> None:
-        """A batch of calls takes long. It keeps this number of calls and starts no more. 0: an attempt behind others in
-        a chain does not start."""
-
     def differs(self, job: Job, fit: Fit) -> None:
-        """The packages for a job differ from those of its submitter. If it is refused, `split_off` follows."""
-
-    def completed(self, completed: Completed) -> None:
-        """Attempts of a pack completed."""
+        """The packages for a job differ from those of its submitter. If it is refused, `Returned` follows."""
 
     def finished(self, finished: Finished, result: MemoryFile | None = None, *, persist: bool = False) -> None:
         """The attempt has ended. Its rows are inline, whatever their size, or parts of `result` or of its inputs. The
@@ -304,7 +297,7 @@ class Supervisor:
         cut, assignment.attempts = assignment.attempts[start:], assignment.attempts[:start]
         for attempt in cut:
             del self._jobs[attempt]
-            self._events.split_off(attempt, 0)
+            self._events.reported(Returned(attempt))
 
     def _divide(self, assignment: Assignment, started_count: int) -> None:
         """A job takes long. The tasks of a pack that have not started are given to free processes, and the calls of a
@@ -314,7 +307,7 @@ class Supervisor:
         if not assignment.process:  # All its tasks have ended.
             return
         if isinstance(assignment.job, BatchJob) and started_count < len(assignment.job.calls):
-            self._events.split_off(assignment.attempt, started_count)
+            self._events.reported(Returned(assignment.attempt, started_count=started_count))
         self._allocator.requeue(self._singles(assignment, started_count))
         self._allocator.place()
 
@@ -374,7 +367,7 @@ class Supervisor:
 
     def printed(self, attempt: Attempt, chunk: WriteOutput) -> None:
         """A task printed something."""
-        self._events.output(attempt, chunk)
+        self._events.reported(Output(attempt, chunk))
 
     def disconnected(self, process: TaskProcess) -> None:
         """A process has closed its connection. Either it has died, which will be reported at once, or its task has
@@ -514,7 +507,7 @@ class Supervisor:
             del self._jobs[attempt]
         process.ended(len(ends))
         tasks = tuple([attempt.task for attempt in attempts])
-        self._events.completed(Completed(attempts[0], tasks, *zip(*ends, strict=True)))
+        self._events.reported(Completed(attempts[0], tasks, *zip(*ends, strict=True)))
         self._release_if_done(process, head)
 
     def _not_started(self, process: TaskProcess, number: int) -> None:
