@@ -240,7 +240,7 @@ class NodeLoop:
         if now >= self._poll_at:
             self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
-            self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.builds
+            self.node.children, self.node.builds = self._supervisor.process_ids, self._supervisor.preparation.builds
             stuck = self._waiting_for_store() if self.node.membership.me.ailment in (NO_STORE, STARVED) else {}
             stuck |= self._stalls.of_link(
                 self._fetching, self._blobs.exchange.crawling, self._blobs.slow_host_count(), now
@@ -419,7 +419,7 @@ class NodeLoop:
             self._perform([Send(to, FitAnswer(question.number, question.run, profile_key(question.profile), fit))])
             self._wake()
 
-        self._supervisor.compare(question.run, question.profile, answer)
+        self._supervisor.preparation.compare(question.run, question.profile, answer)
 
     def differs(self, job: Job, fit: Fit) -> None:
         """The packages for a job differ from those of its submitter."""

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import count
 
-from meshflow.processes.ipc.fork_requests import FIRST_SERVER, Imports
+from meshflow.processes.ipc.fork_requests import FIRST_SERVER, Command, Imports
 from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, ServerLink
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile
@@ -99,10 +99,10 @@ class ChildServer(ServerLink):
     def close(self) -> None:
         """End it. Programs that its tasks left running continue."""
         if self._is_ready:
-            self.parent.retire(self._number)
-            self.shut_down()
+            self.parent.command(Command.RETIRE, self._number)
+            self.command(Command.EXIT, 0)
         else:
-            self.parent.kill(self._number)
+            self.parent.command(Command.KILL, self._number)
         self.drop()
 
     def _fork(self) -> None:

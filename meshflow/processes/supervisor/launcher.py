@@ -194,21 +194,19 @@ class ServerLink:
             raise
         self._spawn(Command.FORK_SERVER, number, tuple(copies))
 
-    def terminate(self, number: int) -> None:
-        """Send SIGTERM to the process and all its child processes."""
-        self._command(Command.TERMINATE, number)
-
-    def kill(self, number: int) -> None:
-        """Send SIGKILL to the process and all its child processes."""
-        self._command(Command.KILL, number)
-
-    def retire(self, number: int) -> None:
-        """The process will end normally. Programs that its tasks left running may continue."""
-        self._command(Command.RETIRE, number)
-
-    def shut_down(self) -> None:
-        """Let a fork server without processes end. Programs that its tasks left running continue."""
-        self._command(Command.EXIT, 0)
+    def command(self, command: Command, number: int, filenos: tuple[int, ...] = ()) -> None:
+        """Give the fork server an order about the process with this number."""
+        if self._control is None:
+            return  # The fork server died and took the process with it.
+        if not self._is_ready and not filenos:  # A process that must end does not wait for the imports.
+            for waiting in [each for each in self._commands if COMMAND.unpack(each[0])[1] == number]:
+                self._commands.remove(waiting)
+                _close(waiting[1])
+                self._loop.call_soon(self._end, number, "was ended before it had started")
+            return
+        self._commands.append((COMMAND.pack(command, number), filenos))
+        if len(self._commands) == 1 and self._is_ready:
+            self._send_commands()
 
     def drop(self) -> None:
         """Close the connection. A fork server that is still running then kills all processes below it, and ends."""
@@ -246,20 +244,7 @@ class ServerLink:
             except OSError as problem:
                 self._loop.call_soon(self._refuse, number, filenos, problem)
                 return
-        self._command(command, number, filenos)
-
-    def _command(self, command: Command, number: int, filenos: tuple[int, ...] = ()) -> None:
-        if self._control is None:
-            return  # The fork server died and took the process with it.
-        if not self._is_ready and not filenos:  # A process that must end does not wait for the imports.
-            for waiting in [each for each in self._commands if COMMAND.unpack(each[0])[1] == number]:
-                self._commands.remove(waiting)
-                _close(waiting[1])
-                self._loop.call_soon(self._end, number, "was ended before it had started")
-            return
-        self._commands.append((COMMAND.pack(command, number), filenos))
-        if len(self._commands) == 1 and self._is_ready:
-            self._send_commands()
+        self.command(command, number, filenos)
 
     def _send_commands(self) -> None:
         assert self._control is not None

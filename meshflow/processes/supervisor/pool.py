@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from meshflow.ids import RunId, is_calls
+from meshflow.processes.ipc.fork_requests import Command
 from meshflow.processes.supervisor.assignment import WARM
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
@@ -261,7 +262,7 @@ class Pool:
     def terminate(self, process: TaskProcess, grace_s: float) -> None:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""
         self.withdraw(process)
-        self._link_of(process).terminate(process.number)
+        self._link_of(process).command(Command.TERMINATE, process.number)
         self._kill_later(process, grace_s)
 
     def kill(self, process: TaskProcess) -> None:
@@ -409,13 +410,13 @@ class Pool:
 
     def _retire(self, process: TaskProcess, grace_s: float) -> None:
         self.withdraw(process)
-        self._link_of(process).retire(process.number)
+        self._link_of(process).command(Command.RETIRE, process.number)
         process.disconnect()
         self._kill_later(process, grace_s)
 
     def _kill_later(self, process: TaskProcess, grace_s: float) -> None:
         process.timers += [
-            self._loop.call_later(grace_s, self._link_of(process).kill, process.number),
+            self._loop.call_later(grace_s, self._link_of(process).command, Command.KILL, process.number),
             self._loop.call_later(grace_s + _ABANDON_S, self.exited, process.number, "cannot be killed"),
         ]
 

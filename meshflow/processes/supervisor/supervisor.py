@@ -22,13 +22,14 @@ from functools import partial
 from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
-from meshflow.ids import RunId
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import (
     Frame,
     ImportReport,
     NotStarted,
+    Reply,
     SignalRequest,
+    StopRequest,
     StoreCall,
     TaskEnded,
     TasksCompleted,
@@ -112,7 +113,7 @@ class Supervisor:
         self._events = events
         self._pool = Pool(settings, node_name, loop, self)
         self._allocator = Allocator(loop, self._pool, self._refuse)
-        self._preparation = Preparation(settings.environments, loop, self._allocator, self)
+        self.preparation = Preparation(settings.environments, loop, self._allocator, self)
         self._jobs: dict[Attempt, Assignment] = {}
         """The jobs that were started and have not finished."""
         self.store_calls: dict[tuple[Attempt, int], None] = {}
@@ -134,15 +135,6 @@ class Supervisor:
         """Whether it has a job."""
         return bool(self._jobs)
 
-    @property
-    def builds(self) -> tuple[tuple[Attempt, str], ...]:
-        """As in `NodeStatus`."""
-        return self._preparation.builds
-
-    def compare(self, run: RunId, profile: bytes, answer: Callable[[Fit], None]) -> None:
-        """Find out how well this node fits the jobs of a run."""
-        self._preparation.compare(run, profile, answer)
-
     def warm(self, count: int) -> None:
         """Keep at least this number of processes ready. Missing ones are forked in the background."""
         self._pool.warm(count)
@@ -162,7 +154,7 @@ class Supervisor:
         self._jobs.update(dict.fromkeys(assignment.attempts, assignment))
         self._allocator.waiting.append(assignment)
         if job.profile:
-            self._preparation.begin(assignment)
+            self.preparation.begin(assignment)
         self._allocator.place()
 
     def recall(self, attempts: Sequence[Attempt]) -> list[Attempt]:
@@ -189,7 +181,7 @@ class Supervisor:
             answers = wire.encode(StoreAnswers(call, (result,), error), is_sound=True)
         except UsageError as problem:
             answers = wire.encode(StoreAnswers(call, (None,), f"the answer cannot be handed on: {problem}"))
-        process.answer(call, answers)
+        process.send(Reply(call, answers))
 
     def notify_stopping(self, attempt: Attempt) -> None:
         """Tell a task that its dag run must stop."""
@@ -198,7 +190,7 @@ class Supervisor:
             return
         assignment.stopping |= {attempt}
         if process := self._process_of(attempt):
-            process.ask_to_stop(assignment.first_number + assignment.attempts.index(attempt))
+            process.send(StopRequest(assignment.first_number + assignment.attempts.index(attempt)))
             if isinstance(assignment.job, ChainJob) and attempt != assignment.attempt:  # Its later tasks do not start.
                 split.divide(self._loop, process, assignment, partial(self._divide, assignment))
 
@@ -262,7 +254,7 @@ class Supervisor:
                 self.kill(process.head.attempt, _NODE_STOPPED, grace_s)
         while self._allocator.waiting:
             self._refuse(self._allocator.waiting.popleft(), _NODE_STOPPED)
-        await self._preparation.close()
+        await self.preparation.close()
         await self._pool.close(grace_s)
 
     # --- who runs what ---

@@ -25,7 +25,6 @@ from meshflow.processes.ipc.frames import (
     READ_BYTES,
     Frame,
     FrameReader,
-    Reply,
     RunTask,
     StopRequest,
     TaskEnded,
@@ -195,7 +194,7 @@ class TaskProcess:
             self._begin(assignment)
         for place, attempt in enumerate(assignment.attempts if assignment.stopping else ()):
             if attempt in assignment.stopping:
-                self._send(StopRequest(number + place))
+                self.send(StopRequest(number + place))
 
     def _put(self, number: int, assignment: Assignment) -> None:
         job, codes = assignment.job, assignment.codes
@@ -277,13 +276,15 @@ class TaskProcess:
             raise PeerError(f"no file in memory: {problem}") from problem
         raise PeerError(f"no file of {ended.file_bytes} bytes")
 
-    def answer(self, call: int, answers: bytes) -> None:
-        """Send the answer to a request of its task, as an encoded `StoreAnswers`."""
-        self._send(Reply(call, answers))
-
-    def ask_to_stop(self, number: int) -> None:
-        """Tell a task that its dag run must stop. The task may or may not have started."""
-        self._send(StopRequest(number))
+    def send(self, frame: Frame) -> None:
+        """Send a frame, or the part of it for which there is room. If the process is gone, this will soon be
+        reported."""
+        if not self._is_connected:
+            return
+        is_waiting = bool(self._unsent)
+        self._unsent += map(memoryview, pieces(frame))
+        if not is_waiting and not self._write():
+            self._loop.add_writer(self._channel, self._flush)
 
     def drain(self) -> None:
         """Read all messages and notes of the process."""
@@ -341,16 +342,6 @@ class TaskProcess:
     def _retry_jobs(self) -> None:
         if self._is_connected:
             self._loop.add_writer(self._jobs, self._flush_jobs)
-
-    def _send(self, frame: Frame) -> None:
-        """Send a frame, or the part of it for which there is room. If the process is gone, this will soon be
-        reported."""
-        if not self._is_connected:
-            return
-        is_waiting = bool(self._unsent)
-        self._unsent += map(memoryview, pieces(frame))
-        if not is_waiting and not self._write():
-            self._loop.add_writer(self._channel, self._flush)
 
     def _flush(self) -> None:
         if self._write():
