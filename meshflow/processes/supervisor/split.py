@@ -6,7 +6,7 @@ seem long on a busy host, and dividing the pack would cost more than its tasks.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.task_process import TaskProcess
@@ -29,35 +29,22 @@ def watch(
     pid: int,
     on_split: Callable[[int], None],
 ) -> None:
-    """Call `divide` if a job takes long. The time counts from the moment at which `process`, with the id `pid`, has
-    accepted the job. The timer is `assigned.timeout`."""
-    own_time = ProcessClock(pid, loop.time())
-    assignment.timeout = loop.call_later(_LONG_S, _check, loop, process, assignment, pid, on_split, own_time, _LONG_S)
+    """Divide a job if it takes long. The time counts from the moment at which `process`, with the id `pid`, has
+    accepted the job. The timer is `assignment.timeout`."""
 
+    def watching() -> Iterator[float]:
+        own_time, pause_s = ProcessClock(pid, loop.time()), _LONG_S
+        while True:
+            yield pause_s
+            if not process.progress.started_count(assignment.first_number):
+                own_time, pause_s = ProcessClock(pid, loop.time()), _LONG_S
+            elif own_time.passed_s(loop.time()) > _LONG_S / 2:
+                break
+            else:
+                pause_s *= _BACKOFF
+        yield from _dividing(process, assignment, on_split)
 
-# These functions get all data as arguments. A nested function that refers to itself would keep a pack of 256 attempts
-# in memory until the garbage collector runs. A called timer that its job still refers to would do the same.
-
-
-def _check(
-    loop: asyncio.AbstractEventLoop,
-    process: TaskProcess,
-    assignment: Assignment,
-    pid: int,
-    on_split: Callable[[int], None],
-    own_time: ProcessClock,
-    paused_s: float,
-) -> None:
-    assignment.timeout = None
-    if not process.progress.started_count(assignment.first_number):
-        watch(loop, process, assignment, pid, on_split)
-    elif own_time.passed_s(loop.time()) > _LONG_S / 2:
-        divide(loop, process, assignment, on_split)
-    else:
-        pause_s = _BACKOFF * paused_s
-        assignment.timeout = loop.call_later(
-            pause_s, _check, loop, process, assignment, pid, on_split, own_time, pause_s
-        )
+    _advance(loop, assignment, watching())
 
 
 def divide(
@@ -67,15 +54,20 @@ def divide(
     a larger number if the job has ended."""
     if assignment.timeout is not None:
         assignment.timeout.cancel()
-    process.progress.halt(assignment.first_number)
-    assignment.timeout = loop.call_later(_VISIBLE_S, _read_progress, loop, process, assignment, on_split)
+    _advance(loop, assignment, _dividing(process, assignment, on_split))
 
 
-def _read_progress(
-    loop: asyncio.AbstractEventLoop, process: TaskProcess, assignment: Assignment, on_split: Callable[[int], None]
-) -> None:
+def _advance(loop: asyncio.AbstractEventLoop, assignment: Assignment, pauses_s: Iterator[float]) -> None:
+    """Run a generator that yields its pauses. A called timer that its job still refers to would keep a pack of 256
+    attempts in memory until the garbage collector runs."""
     assignment.timeout = None
-    if started_count := process.progress.started_count(assignment.first_number):
-        on_split(started_count)
-    else:
-        assignment.timeout = loop.call_later(_LONG_S, _read_progress, loop, process, assignment, on_split)
+    if (pause_s := next(pauses_s, None)) is not None:
+        assignment.timeout = loop.call_later(pause_s, _advance, loop, assignment, pauses_s)
+
+
+def _dividing(process: TaskProcess, assignment: Assignment, on_split: Callable[[int], None]) -> Iterator[float]:
+    process.progress.halt(assignment.first_number)
+    yield _VISIBLE_S
+    while not (started_count := process.progress.started_count(assignment.first_number)):
+        yield _LONG_S
+    on_split(started_count)
