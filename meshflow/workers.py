@@ -130,8 +130,9 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     are None or empty."""
     from meshflow.core.upkeep.retention import RetentionSettings
     from meshflow.network.limits import TransportSettings
+    from meshflow.node.keeper_options import RedisOptions
     from meshflow.node.notifier import Notices
-    from meshflow.node.serve import NodeOptions, RedisOptions
+    from meshflow.node.serve import NodeOptions
     from meshflow.node.share import ShareOptions
     from meshflow.processes.supervisor.pool import SupervisorSettings
 

@@ -3,6 +3,21 @@
 from meshflow.protocol.structs import Struct
 
 
+class RedisOptions(Struct):
+    """The options of a node for the keyspace: its part, and the allowed clients."""
+
+    port: int = 0
+    """The port for clients; 0: only tasks of this node can connect."""
+    bind: str = ""
+    """The host to listen on; empty: loopback."""
+    password: str = ""
+    copies: int = 1
+    """The number of further copies of each key."""
+    max_memory_bytes: int = 0
+    policy: str = "noeviction"
+    save_s: int = 60
+
+
 class KeeperOptions(Struct):
     """The options of a keeper. They contain passwords, so they are sent through a pipe. Command line arguments could be
     read by all users of the host."""
@@ -24,11 +39,6 @@ class KeeperOptions(Struct):
     """The descriptor of the socket to which programs of this user connect."""
     host: str = ""
     """The address for all other connections; empty: there is none."""
-    port: int = 0
-    password: str = ""
-    copies: int = 1
-    max_memory_bytes: int = 0
-    policy: str = "noeviction"
-    save_s: int = 60
+    redis: RedisOptions = RedisOptions()
     lifetime_s: int = 0
     """That of its node. The keeper of a guest only forwards requests."""

@@ -103,7 +103,8 @@ class RedisService:
 
     def poll(self) -> None:
         """Start a keeper if other nodes need one for copies. Must be called about once per second."""
-        if self._task is None and not self._options.host and is_needed(self._me, self._members(), self._options.copies):
+        copies = self._options.redis.copies
+        if self._task is None and not self._options.host and is_needed(self._me, self._members(), copies):
             self._on_client()
 
     async def stop(self) -> None:
@@ -149,7 +150,7 @@ class RedisService:
                 code = side.process.returncode
                 raise UsageError(f"the process for Redis clients ended at once, with exit code {code}") from None
             if "error" in message:
-                where = f" at {self._options.host}:{self._options.port}" if self._options.host else ""
+                where = f" at {self._options.host}:{self._options.redis.port}" if self._options.host else ""
                 raise UsageError(f"Redis clients cannot be served{where}: {message['error']}")
             if started is not None and not started.done():
                 started.set_result(None)

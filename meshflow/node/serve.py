@@ -40,7 +40,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.problems import Unreachable
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
-from meshflow.node.keeper_options import KeeperOptions
+from meshflow.node.keeper_options import KeeperOptions, RedisOptions
 from meshflow.node.loop import NodeLoop
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
@@ -97,21 +97,6 @@ _PRIVATE = 0o077
 
 _FORCED = 130
 """The exit code after a second signal. Shells use it for interrupted processes."""
-
-
-class RedisOptions(Struct):
-    """The options of a node for the keyspace: its part, and the allowed clients."""
-
-    port: int = 0
-    """The port for clients; 0: only tasks of this node can connect."""
-    bind: str = ""
-    """The host to listen on; empty: loopback."""
-    password: str = ""
-    copies: int = 1
-    """The number of further copies of each key."""
-    max_memory_bytes: int = 0
-    policy: str = "noeviction"
-    save_s: int = 60
 
 
 class NodeOptions(Struct):
@@ -338,12 +323,7 @@ def _redis_service(
         store_url=options.store_url,
         is_borrowing=not member.has_store or member.store.startswith(SET_PREFIX),
         host=host.host if redis.port else "",
-        port=redis.port,
-        password=redis.password,
-        copies=redis.copies,
-        max_memory_bytes=redis.max_memory_bytes,
-        policy=redis.policy,
-        save_s=redis.save_s,
+        redis=redis,
         lifetime_s=member.lifetime_s,
     )
     return RedisService(keeper, folder, member, members)

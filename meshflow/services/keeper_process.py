@@ -15,7 +15,6 @@ from pathlib import Path
 
 import uvloop
 
-from meshflow.config.settings import MeshSettings
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import PRESETS
 from meshflow.errors import MeshflowError
@@ -74,8 +73,7 @@ async def _serve(options: KeeperOptions) -> None:
     except (MeshflowError, OSError) as problem:
         _report(error=str(problem))
         return
-    mesh = MeshSettings(name=options.mesh, key_file=options.key_file)
-    events = RunEvents(keeper.engine, loop, keeper.wake, mesh, options.seeds[0])
+    events = RunEvents(keeper, options)
     ended = asyncio.Event()
     loop.add_reader(sys.stdin.fileno(), lambda: None if os.read(sys.stdin.fileno(), 1024) else ended.set())
     try:
@@ -111,12 +109,12 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     member = Member(me, transport.address, name=name, host=host, pid=os.getpid(), has_store=False, is_keeper=True)
     member = replace(member, lifetime_s=options.lifetime_s, further_hosts=transport.further_hosts())
     membership = Membership(member, PRESETS[options.preset], rng)
-    password = options.password.encode()
+    redis = options.redis
     settings = Settings(
-        password=password,
-        max_memory_bytes=options.max_memory_bytes,
-        policy=options.policy,
-        save_s=options.save_s,
+        password=redis.password.encode(),
+        max_memory_bytes=redis.max_memory_bytes,
+        policy=redis.policy,
+        save_s=redis.save_s,
     )
 
     def is_borrowing() -> bool:
@@ -139,10 +137,10 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     voter.run(me)
     is_everywhere = options.host in ("0.0.0.0", "::")
     host = parse_address(transport.address).host if is_everywhere else options.host
-    address = f"{host}:{options.port}" if options.host else ""
+    address = f"{host}:{redis.port}" if options.host else ""
     storage = StoreThread(open_, loop, on_state, is_borrowing)
     own = Keeper(me, "" if options.lifetime_s else voter.name, address)
-    keeper = KeeperLoop(membership, own, settings, voter, transport, storage, ring, loop, options.copies)
+    keeper = KeeperLoop(membership, own, settings, voter, transport, storage, ring, loop, redis.copies)
     keeper.start(options.seeds)
     return keeper
 
@@ -157,7 +155,7 @@ async def _listen(keeper: KeeperLoop, options: KeeperOptions) -> int:
     give_up_at = loop.time() + _PORT_S
     while True:
         try:
-            return await keeper.port.listen(options.host, options.port)
+            return await keeper.port.listen(options.host, options.redis.port)
         except OSError:
             if loop.time() > give_up_at:
                 raise

@@ -7,12 +7,12 @@ its own clients. Other keepers do the same for theirs.
 import asyncio
 import re
 import threading
-from collections.abc import Callable
 
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.keyspace.engine import Engine
+from meshflow.keyspace.keeper import KeeperLoop
+from meshflow.node.keeper_options import KeeperOptions
 from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.subscriptions import MeshSubscription
@@ -24,29 +24,15 @@ _RETRY_S = 1.0
 
 
 class RunEvents:
-    """Follows all runs in its own thread, as soon as a client needs this.
+    """Follows all runs in its own thread, as soon as a client of this keeper needs this."""
 
-    Args:
-        have_turn: called after an event was published.
-        node: the address of the node of this keeper.
-    """
-
-    def __init__(
-        self,
-        engine: Engine,
-        loop: asyncio.AbstractEventLoop,
-        wake: Callable[[], None],
-        mesh: MeshSettings,
-        node: str,
-    ) -> None:
-        self._engine = engine
-        self._wake = wake
-        self._loop = loop
-        self._mesh = mesh
-        self._node = node
+    def __init__(self, keeper: KeeperLoop, options: KeeperOptions) -> None:
+        self._keeper = keeper
+        self._options = options
+        self._loop = asyncio.get_running_loop()
         self._is_over = threading.Event()
         self._thread: threading.Thread | None = None
-        engine.channels.on_listening = self._on_subscribe
+        keeper.engine.channels.on_listening = self._on_subscribe
 
     def close(self) -> None:
         """Stop following runs."""
@@ -60,8 +46,9 @@ class RunEvents:
             self._thread.start()
 
     def _follow(self) -> None:
+        settings = Settings(mesh=MeshSettings(name=self._options.mesh, key_file=self._options.key_file))
         while not self._is_over.is_set():
-            mesh = open_mesh(Settings(mesh=self._mesh), self._node)
+            mesh = open_mesh(settings, self._options.seeds[0])
             try:
                 following = MeshSubscription(mesh)
                 while not self._is_over.is_set():
@@ -77,5 +64,5 @@ class RunEvents:
     def _publish(self, events: list[JobEvent]) -> None:
         for event in events:
             text = dumps(event.to_event() | {"time": str(event.event_time)}, ascii_only=True).encode()
-            self._engine.channels.deliver(_CHANNELS + event.workflow_id.encode(), text)
-        self._wake()
+            self._keeper.engine.channels.deliver(_CHANNELS + event.workflow_id.encode(), text)
+        self._keeper.wake()
