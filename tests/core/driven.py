@@ -82,13 +82,12 @@ class DrivenDag:
         self.dispatcher.set_members([member(node) for node in (ME, ANN, BOB)])
         self.names = {node: f"{node}'s" for node in (ME, ANN, BOB)}
         self.owner = DagOwner(
-            record or dag_record(started_at=1500.0),
+            record or dag_record(started_at=1500.0, data=initial),
             definition(spec),
             self.fold,
             self.log,
             self.dispatcher,
             OwnerSettings(**{"gather_s": 0.0, **settings}),
-            initial,
             self.names,
         )
 

@@ -112,8 +112,7 @@ class _Place(NamedTuple):
 
 
 class DagOwner:
-    """One dag run that this node manages. `initial` is the data given to `start_dag`, or None. `earlier` has
-    the durations of the last run of its dag."""
+    """One dag run that this node manages. `earlier` has the durations of the last run of its dag."""
 
     def __init__(
         self,
@@ -123,7 +122,6 @@ class DagOwner:
         log: RunLog,
         dispatcher: Dispatcher,
         settings: OwnerSettings,
-        initial: Value | None,
         names: dict[NodeId, str],
         earlier: bytes = b"",
         blames: Blames | None = None,
@@ -139,7 +137,7 @@ class DagOwner:
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self.fits = Fits(record.run, dispatcher)
         self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
-        self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes, self.fits)
+        self._jobs = JobFactory(fold, self.blobs, log, record, settings.max_inputs_bytes, self.fits)
         self._ranking = Ranking(fold, definition, earlier)
         self._record = record
         self._definition = definition

@@ -28,25 +28,17 @@ class PreparedJob(NamedTuple):
 
 
 class JobFactory:
-    """Creates the jobs of one dag run for the owner with this log. `initial` is the data given to the dag run, for
-    tasks without parents, or None."""
+    """Creates the jobs of one dag run for the owner with this log."""
 
     def __init__(
-        self,
-        run: DagRun,
-        blobs: BlobTracker,
-        log: RunLog,
-        record: RunRecord,
-        initial: Value | None,
-        max_inputs_bytes: int,
-        fits: Fits,
+        self, run: DagRun, blobs: BlobTracker, log: RunLog, record: RunRecord, max_inputs_bytes: int, fits: Fits
     ) -> None:
         self._fits = fits
         self._run = run
         self._blobs = blobs
         self._log = log
         self._workflow, self._trace = record.workflow, record.trace
-        self._initial = initial
+        self._initial = record.data
         self._large = LargeInputs(log, max_inputs_bytes)
         self._to = NO_NODE
         self.chain_length = ChainLength()

@@ -318,9 +318,8 @@ class Owner:
     def _manage_admitted(
         self, load: Load, now: float, claimed: Sequence[str] = (), is_written: bool = False
     ) -> list[Effect]:
-        assert load.record is not None, load.run
         log = RunLog(load.run, self.me, FIRST_EPOCH, load.next_seq, self._asks)
-        return self._manage(load, load.record, log, now, claimed, is_written)
+        return self._manage(load, log, now, claimed, is_written)
 
     # --- what the store says ---
 
@@ -436,28 +435,24 @@ class Owner:
         log = RunLog(run, self.me, epoch, load.next_seq + 1, self._asks)
         wall_at = self._wall.at(now)
         log.add(requests=[UpdateRun(run, epoch, state=State.RUNNING, owner=self.me, started_at=wall_at)])
-        record = replace(load.record, started_at=wall_at if load.record.started_at is None else load.record.started_at)
-        return self._manage(load, record, log, now)
+        if load.record.started_at is None:
+            load.record = replace(load.record, started_at=wall_at)
+        return self._manage(load, log, now)
 
     def _manage(
-        self,
-        load: Load,
-        record: RunRecord,
-        log: RunLog,
-        now: float,
-        claimed: Sequence[str] = (),
-        is_written: bool = False,
+        self, load: Load, log: RunLog, now: float, claimed: Sequence[str] = (), is_written: bool = False
     ) -> list[Effect]:
         """Start managing a run that this node has claimed, together with those of its dag runs that it has claimed."""
+        assert load.record is not None, load.run
         self._agenda.touch(load.run)
         event = Emit(RunClaimed(load.run, log.epoch, log.epoch > FIRST_EPOCH))
         if isinstance(load.definition, DagDefinition):
-            return [event, *self._begin_dag(load, load.definition, record, log, now)]
+            return [event, *self._begin_dag(load, load.definition, load.record, log, now)]
         assert isinstance(load.definition, WorkflowSpec), load.run
         fold = WorkflowRun(load.definition)
         for entry in load.entries:
             fold.apply(entry)
-        owner = self._workflows[load.run] = WorkflowOwner(record, fold, log, self._asks)
+        owner = self._workflows[load.run] = WorkflowOwner(load.record, fold, log, self._asks)
         members = [member.id for member in self._members]
         return [event, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed, is_written)]
 
@@ -469,16 +464,7 @@ class Owner:
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(
-            record,
-            definition,
-            fold,
-            log,
-            self.dispatcher,
-            self._settings,
-            record.data,
-            self.names,
-            load.earlier,
-            self.blames,
+            record, definition, fold, log, self.dispatcher, self._settings, self.names, load.earlier, self.blames
         )
         dag.pause(dag.parent in self._paused)
         relay = Relay(dag, self._asks, self._settings.resend_s)
