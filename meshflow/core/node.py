@@ -8,7 +8,7 @@ to itself do not leave this module, but are processed by the same code as all ot
 import random
 from collections import deque
 from collections.abc import Mapping, Sequence
-from typing import Protocol, Unpack
+from typing import Unpack
 
 from meshflow.core.lifetime import Lifetime
 from meshflow.core.membership.membership import MemberFields, Membership
@@ -93,16 +93,6 @@ _REFUSED_S = 600.0
 """For this time the status names a refused node, unless its host has started a new one."""
 
 
-class Machine(Protocol):
-    """A machine with a deadline. It is flushed when this time has come."""
-
-    def flush(self, now: float) -> list[Effect]:
-        """Perform everything that is due."""
-
-    def deadline(self) -> float:
-        """When `flush` is next due without any input; `math.inf` for never."""
-
-
 class Node:
     """One node. `definitions` reads the definitions that `submit` has stored. `version` is part of the answer to status
     requests. `spool` stores the reports that are too many for memory. Without a `calendar`, the node creates no runs of
@@ -156,7 +146,8 @@ class Node:
         self._registry = NodeRegistry(self._asks, self.membership, names, pulses, settings.register_s, now)
         self._standing = Standing(self.membership, self._registry, self._runs, now)
         self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
-        self._machines: tuple[Machine, ...] = (self.membership, self._upkeep, self.inventory)
+        self._machines: tuple[Membership | Upkeep | Inventory, ...] = (self.membership, self._upkeep, self.inventory)
+        """Each is flushed when its deadline has come."""
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
         self._refresh_members()

@@ -7,67 +7,71 @@ from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import Struct
 
 
-class RunScan(Struct):
+class Purpose(Struct):
+    """What the answer to a request is needed for."""
+
+
+class RunScan(Purpose):
     """Reads all open runs."""
 
 
-class RunLookup(Struct):
+class RunLookup(Purpose):
     """Reads one run, because another node or a client has mentioned it."""
 
     run: RunId
 
 
-class RunLoad(Struct):
+class RunLoad(Purpose):
     """Reads the data with which a node can manage a run."""
 
     run: RunId
 
 
-class RunClaim(Struct):
+class RunClaim(Purpose):
     """The append that makes this node the owner."""
 
     run: RunId
 
 
-class LogAppend(Struct):
+class LogAppend(Purpose):
     """Writes a batch of a run's log, and further requests with it."""
 
     run: RunId
 
 
-class DagCreation(Struct):
+class DagCreation(Purpose):
     """Creates the record of a dag run that the log of `run` requires."""
 
     run: RunId
     name: str
 
 
-class RunClosure(Struct):
+class RunClosure(Purpose):
     """Writes the final requests for a run whose log has ended."""
 
     run: RunId
 
 
-class RecordRepair(Struct):
+class RecordRepair(Purpose):
     """Completes the record of a run whose log has ended, while its record has not."""
 
     run: RunId
 
 
-class OwnerLookup(Struct):
+class OwnerLookup(Purpose):
     """Reads the owner of a run for which this node has a message."""
 
     run: RunId
 
 
-class RelayedRequest(Struct):
+class RelayedRequest(Purpose):
     """Performs requests of a peer or client. The answer contains their number."""
 
     to: NodeId
     number: int
 
 
-class RunAdmission(Struct):
+class RunAdmission(Purpose):
     """Creates a submitted run that this node should manage. The client gets the answer under its number."""
 
     to: NodeId
@@ -75,49 +79,29 @@ class RunAdmission(Struct):
     run: RunId
 
 
-class NodeRegistration(Struct):
+class NodeRegistration(Purpose):
     """Writes this node's own entry in the list of nodes in the store."""
 
 
-class StoreCleanup(Struct):
+class StoreCleanup(Purpose):
     """Performs one step of cleaning the store."""
 
 
-class ScheduleScan(Struct):
+class ScheduleScan(Purpose):
     """Reads all schedules."""
 
 
-class OverlapCheck(Struct):
+class OverlapCheck(Purpose):
     """Checks whether the last run of a schedule has ended."""
 
     schedule: RunId
 
 
-class ScheduledCreation(Struct):
+class ScheduledCreation(Purpose):
     """Creates the next run of a schedule."""
 
     schedule: RunId
     run: RunId
-
-
-Purpose = (
-    RunScan
-    | RunLookup
-    | RunLoad
-    | RunClaim
-    | LogAppend
-    | DagCreation
-    | RunClosure
-    | RecordRepair
-    | OwnerLookup
-    | RelayedRequest
-    | RunAdmission
-    | NodeRegistration
-    | StoreCleanup
-    | ScheduleScan
-    | OverlapCheck
-    | ScheduledCreation
-)
 
 
 class PendingAsks:
