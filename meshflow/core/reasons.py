@@ -10,6 +10,7 @@ import math
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from meshflow.core.run.counts import state_of
@@ -20,7 +21,7 @@ from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking
-from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.structs import Struct, replace
 
 CODES = {
     "scheduled_later": "The run starts at a later time.",
@@ -366,18 +367,15 @@ class Dag:
         self._is_frozen = is_frozen
         self._tasks = tasks
         self._spec = spec
-        self._known_parents: dict[int, list[int]] | None = None
         self._known_blockers: dict[tuple[int, ...], list[int]] = {}
 
-    @property
+    @cached_property
     def _parents(self) -> dict[int, list[int]]:
         """They are found late, because only tasks that wait need them, and a report explains a thousand others."""
-        if self._known_parents is None:
-            parents: dict[int, list[int]] = {}
-            for edge in self._spec.edges:
-                parents.setdefault(edge.child, []).extend(self._tasks[edge.parent].instances or (edge.parent,))
-            self._known_parents = parents
-        return self._known_parents
+        parents: dict[int, list[int]] = {}
+        for edge in self._spec.edges:
+            parents.setdefault(edge.child, []).extend(self._tasks[edge.parent].instances or (edge.parent,))
+        return parents
 
     def why(self, index: int, nodes: Sequence[Node], dag: str = "") -> Reason:
         """Why a task is in its state. If it waits for other tasks, the reasons include those of the first tasks in the
@@ -431,16 +429,9 @@ class Dag:
                 yield parent
 
 
-class _Group(Struct, frozen=False):
-    """Tasks that are in the same state for the same reason."""
-
-    first: Task
-    tasks: list[Task] = field(default_factory=list)
-
-
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
-    groups: dict[tuple[bool, str], _Group] = {}
+    groups: dict[tuple[bool, str], list[Task]] = {}
     codes: dict[tuple[str, str, bool], str] = {}
     delayed = []
     queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
@@ -454,8 +445,8 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
             if (task.needs or task.at_most_once) and task.state is queued:
                 own = task.queue, task.needs, task.at_most_once
                 key = False, codes.get(own) or codes.setdefault(own, _group_of(task, nodes))
-            (groups.get(key) or groups.setdefault(key, _Group(task))).tasks.append(task)
-    found = [of_task(group.first, nodes, _group_subject(group.tasks)) for group in groups.values()]
+            groups.setdefault(key, []).append(task)
+    found = [of_task(group[0], nodes, _group_subject(group)) for group in groups.values()]
     return found + _of_delayed(delayed)
 
 

@@ -181,7 +181,6 @@ class Dispatcher:
         """The queues and runs whose jobs have come or gone since the last `upcoming`."""
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
-        self._slots: dict[NodeId, int] = {}
         self._members: Sequence[Member] = ()
         self._records: dict[NodeId, Member] = {}
         self._has_common_ailment = False
@@ -239,7 +238,6 @@ class Dispatcher:
         self.with_needs.set_members([old if old.ailment else new for old, new in zip(given, members, strict=True)])
         before = self._queues
         self._queues = {member.id: () if member.is_draining else member.queues for member in members}
-        self._slots = {member.id: member.slots for member in members}
         self.has_hosts = len({member.host for member in members if member.slots}) > 1
         self._serving = {}
         for member, queues in self._queues.items():
@@ -295,7 +293,7 @@ class Dispatcher:
 
     def slots(self, member: NodeId) -> int:
         """The number of tasks that a node runs at the same time."""
-        return self._slots.get(member, 1)
+        return self._records[member].slots if member in self._records else 1
 
     def is_older(self, member: NodeId) -> bool:
         """As in `Member`. A node that is gone may be."""
@@ -535,7 +533,7 @@ class Dispatcher:
         return {name: self._share(name, self._lines[name]) for name in queues}
 
     def _next_to_notify(self, name: str, line: _QueueState, now: float) -> list[NodeId]:
-        notified = [peer for peer in line.owed if self._lacks_credit(peer)]
+        notified = [peer for peer in line.owed if peer not in self._with_credit]
         line.owed = {}
         if now < line.due_at(self.settings.spread_s):
             return notified
@@ -558,15 +556,12 @@ class Dispatcher:
         for _ in range(min(len(serving), 4 * count + _MIN_CANDIDATES)):
             peer = serving[turn % len(serving)]
             turn = turn % len(serving) + 1
-            if self._lacks_credit(peer) and line.notified_at.get(peer, -math.inf) + self.settings.reoffer_s <= now:
+            if peer not in self._with_credit and line.notified_at.get(peer, -math.inf) + self.settings.reoffer_s <= now:
                 found.append(peer)
                 if len(found) == count:
                     break
         self._turns[name] = turn
         return found
-
-    def _lacks_credit(self, peer: NodeId) -> bool:
-        return peer not in self._with_credit
 
     def deadline(self) -> float:
         """The time at which `assign` and `offers` are next due."""
