@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import count
 
+from meshflow.core.worker.recent import Recent
 from meshflow.processes.ipc.fork_requests import FIRST_SERVER, Command, Imports
 from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, ServerLink
 from meshflow.protocol import wire
@@ -167,7 +168,7 @@ class ForkServers:
         self._on_change = on_change
         self._forked: list[ChildServer] = []
         """Parents come before their children."""
-        self._learned: dict[str, dict[str, None] | None] = {}
+        self._learned: Recent[str, dict[str, None] | None] = Recent(_MAX_KINDS)
         """The modules that jobs of each kind have imported; None: nothing must be learned from them."""
 
     def __iter__(self) -> Iterator[ChildServer]:
@@ -209,12 +210,10 @@ class ForkServers:
         """A job has imported these modules. `is_tainted`: it had changed its environment before."""
         if not kind:
             return
-        learned = self._learned.pop(kind, {})
+        learned = self._learned.get(kind, {})
         if learned is not None and len(learned) + len(modules) <= _MAX_LEARNED:
             learned |= dict.fromkeys(modules)
-        self._learned[kind] = None if is_tainted else learned
-        if len(self._learned) > _MAX_KINDS:
-            del self._learned[next(iter(self._learned))]
+        self._learned.note(kind, None if is_tainted else learned)
 
     def shrink(self, busy: Sequence[ServerLink], unused_since: float) -> None:
         """Give up the fork servers that were last used before this time, and the oldest ones if there are too many.
@@ -245,7 +244,7 @@ class ForkServers:
         return self._preload if profile.interpreter is None else ()
 
     def _needed(self, profile: Profile) -> tuple[str, ...]:
-        learned = self._learned.get(profile.kind) or ()
+        learned = self._learned.get(profile.kind, None) or ()
         return tuple(dict.fromkeys((*self._preload_of(profile), *profile.modules, *learned)))
 
     def _base_of(self, interpreter: Interpreter | None) -> ServerLink:

@@ -9,11 +9,12 @@ Other Pythons are looked at, and environments are made, by child processes, beca
 import asyncio
 import os
 import sys
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
+from meshflow.core.worker.recent import Recent
 from meshflow.ids import RunId
 from meshflow.interpreter.installed_packages import Installed, installed, is_standard, package_folders
 from meshflow.interpreter.loaded_modules import INSTALLED
@@ -28,9 +29,6 @@ from meshflow.system.file_stamps import are_current
 
 if TYPE_CHECKING:
     from meshflow.environments.builds import Built
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _VALID_S = 5.0
 """A choice is made again after this time, and for each run, because packages may have been installed."""
@@ -80,20 +78,21 @@ class Interpreters:
         self, loop: asyncio.AbstractEventLoop, root: str, printed: Callable[[RunId, bytes, str], None]
     ) -> None:
         self._loop, self._root, self._printed = loop, root, printed
-        self._choices: OrderedDict[tuple[RunId, bytes], tuple[Choice, float]] = OrderedDict()
+        self._choices: Recent[tuple[RunId, bytes], tuple[Choice | None, float]] = Recent(_MAX_KEPT)
         """Each with the time until which it holds."""
         self._pending: dict[tuple[RunId, bytes], list[Callable[[Choice], None]]] = {}
-        self._probed: OrderedDict[object, tuple[Installed | None, float]] = OrderedDict()
+        self._probed: Recent[object, tuple[Installed | None, float]] = Recent(_MAX_KEPT)
         self._children: dict[object, _Child] = {}
         self._is_renewing = False
 
     def choose(self, run: RunId, profile: bytes, then: Callable[[Choice], None]) -> Choice | None:
         """The choice for the jobs of a run. None: it takes time, and `then` gets it later."""
         key = run, profile
-        if (known := self._choices.get(key)) is not None and self._loop.time() < known[1]:
-            return known[0]
+        known, until = self._choices.get(key, (None, 0.0))
+        if self._loop.time() < until:
+            return known
         if key not in self._pending and (choice := self._begin(key)) is not None:
-            _remember(self._choices, key, (choice, self._loop.time() + _VALID_S))
+            self._choices.note(key, (choice, self._loop.time() + _VALID_S))
             return choice
         self._pending.setdefault(key, []).append(then)
         return None
@@ -107,7 +106,7 @@ class Interpreters:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _finish(self, key: tuple[RunId, bytes], choice: Choice) -> None:
-        _remember(self._choices, key, (choice, self._loop.time() + (_KNOWN_S if choice.problem else _VALID_S)))
+        self._choices.note(key, (choice, self._loop.time() + (_KNOWN_S if choice.problem else _VALID_S)))
         for then in self._pending.pop(key, ()):
             then(choice)
 
@@ -132,7 +131,7 @@ class Interpreters:
             found = None
             with suppress(msgspec.MsgspecError):
                 found = None if problem else msgspec.json.decode(output, type=Installed)
-            _remember(self._probed, place, (found, self._loop.time() + _KNOWN_S))
+            self._probed.note(place, (found, self._loop.time() + _KNOWN_S))
             self._finish(key, _better(software, found))
 
         pinned_code.pin()
@@ -221,12 +220,6 @@ async def _run(
 def _reason(lines: Sequence[str], code: int) -> str:
     text = "".join(lines).strip()
     return text[max(0, text.rfind("the environment ")) :] or f"its build has ended with code {code}"
-
-
-def _remember(known: OrderedDict[K, V], key: K, value: V) -> None:
-    known[key] = value
-    if len(known) > _MAX_KEPT:
-        known.popitem(last=False)
 
 
 def _variables_of(software: Software) -> dict[str, str]:
