@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout, suppress
 
 from meshflow.errors import UsageError
+from meshflow.interpreter import misfit
+from meshflow.interpreter.loaded_modules import spec_of
 
 
 class RefusedDuringImport(UsageError):
@@ -104,6 +106,19 @@ def check_client_allowed() -> None:
     if _current is not None and _current.is_inspected and _current.owns_this_thread():
         _current.is_refused = True
         raise RefusedDuringImport("no client is made")
+
+
+def check_callable(function: object) -> None:
+    """In a task process, refuse a call of a function whose module is being imported. The process that gets the call
+    would import the module too, and so on without end.
+
+    Raises:
+        RefusedDuringImport: it is such a function.
+    """
+    if misfit.node_name:
+        module = getattr(getattr(function, "func", function), "__module__", "")
+        if getattr(spec_of(sys.modules.get(module)), "_initializing", False):
+            raise RefusedDuringImport(f"the module {module!r} cannot call its own functions on the mesh")
 
 
 def check_not_importing(path: str) -> None:

@@ -142,3 +142,19 @@ def test_annotations_may_name_types_that_only_type_checkers_import(mesh: RealMes
     (script := tmp_path / "flow.py").write_text(ANNOTATED)
     done = mesh.cli("run", str(script), "scan={motor: {steps: 4}}", "factor=2")
     assert "found 8 {'size': <class 'int'>} <class 'int'>" in done.stdout, done.stdout + done.stderr
+
+
+def test_a_module_that_calls_its_own_function_at_its_import_does_not_multiply(mesh: RealMesh) -> None:
+    imports = mesh.write("imports", "")
+    mesh.write("main.py", "import eager")
+    mesh.write(
+        "eager.py",
+        f"import meshflow\ndef one(): return 1\nwith open({str(imports)!r}, 'a') as file:\n"
+        "    is_bounded = file.write('.') and file.tell() < 6\nif is_bounded: meshflow.Client().submit(one).result()",
+    )
+    mesh.start("a")
+    mesh.await_ready()
+    ended = subprocess.run(
+        [sys.executable, "main.py"], cwd=mesh.work, env=mesh.environment, capture_output=True, text=True
+    )
+    assert ("cannot call its own functions" in ended.stderr, imports.read_text()) == (True, ".."), ended.stderr

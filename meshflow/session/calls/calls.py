@@ -57,6 +57,7 @@ from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
 from meshflow.session.connection.call_results import settle
 from meshflow.session.connection.mesh import Mesh
+from meshflow.sources.import_guard import check_callable
 from meshflow.sources.program import ProgramCode, folder_of
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
@@ -473,6 +474,7 @@ class Calls:
             return self._sender
 
     def _prepare(self, options: CallOptions, function: Callable[..., object]) -> PreparedFunction:
+        check_callable(function)
         if self._program is None:
             return PreparedFunction(options, function)
         count, trailer = self._program.module_count(), self._trailer(self._program, function)
