@@ -13,6 +13,7 @@ from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion, stream_dependency
 from meshflow.protocol.dependencies import TRACED, Dependency, Kind, changed_entries, decode, reason_of
 from meshflow.sources import program
+from meshflow.system import file_systems
 
 ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE, Kind.VARIABLE)
 """What a process can look at on its own host."""
@@ -120,7 +121,16 @@ class RecordedResult(NamedTuple):
         numbers have this identity. It does not know the environment variables of the nodes."""
         view = own_view(CodeVersion.from_snapshot(None, program.origin_of(code)))
         view = view._replace(variables=trusted, stream=stream_named(identity))
-        return not first_change(decode(self.record).dependencies, view)
+        host, used = decode(self.record)
+        if host != os.uname().nodename and any(_is_on_own_disk(each) for each in used):
+            return False  # The call has seen another disk.
+        return not first_change(used, view)
+
+
+def _is_on_own_disk(dependency: Dependency) -> bool:
+    is_path = dependency.kind in ON_DISK and dependency.name.startswith("/")
+    is_program = dependency.state.endswith(" bytes")
+    return is_path and not is_program and file_systems.is_local(dependency.name)
 
 
 def current_state(dependency: Dependency, code: CodeVersion) -> str:

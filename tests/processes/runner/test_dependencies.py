@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from meshflow.dependencies import recording
-from meshflow.dependencies.check import first_change, own_view
+from meshflow.dependencies.check import RecordedResult, first_change, own_view
 from meshflow.dependencies.paths import CodeVersion
-from meshflow.protocol.dependencies import Kind, decode
+from meshflow.protocol.dependencies import Dependency, Kind, Record, decode, encode
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 
@@ -109,3 +109,9 @@ def test_a_folder_that_a_task_enters_through_links_counts_by_them(single: Superv
         (Kind.LINK, "current"),
         (Kind.LINK, "stable"),
     ]
+
+
+def test_a_call_of_another_host_is_not_judged_by_the_disk_of_this_one(tmp_path: Path) -> None:
+    absent = (Dependency(Kind.EXISTS, f"{tmp_path}/scan.h5"),)
+    here, there = (RecordedResult([], encode(Record(host, absent))) for host in (os.uname().nodename, "detector"))
+    assert (here.is_valid(b"", ""), there.is_valid(b"", "")) == (True, False)
