@@ -37,30 +37,63 @@ def read(data: bytes) -> Any:
     memo: dict[Any, Any] = {}
     try:
         for opcode, argument, _ in pickletools.genops(data):
-            if opcode.name in _IGNORED:
-                continue
-            if opcode.name in _PLAIN:
-                stack.append(argument)
-            elif opcode.name in _VALUES:
-                stack.append(_VALUES[opcode.name]())
-            elif opcode.name == "MEMOIZE":
-                memo[len(memo)] = stack[-1]
-            elif opcode.name in ("BINPUT", "LONG_BINPUT", "PUT"):
-                memo[argument] = stack[-1]
-            elif opcode.name in ("BINGET", "LONG_BINGET", "GET"):
-                stack.append(memo[argument])
-            elif opcode.name == "GLOBAL":
-                stack.append(str(argument).replace(" ", "."))
-            elif opcode.name in _CHANGES:
-                _CHANGES[opcode.name](stack)
-            else:
-                raise PeerError(f"a pickle with {opcode.name}; only plain values and objects are read")
+            _perform(opcode.name, argument, stack, memo)
         (value,) = stack
         if value is _MARK:
             raise ValueError("it ends too early")
     except (ValueError, IndexError, KeyError, TypeError, AttributeError) as problem:
         raise PeerError(f"a damaged pickle: {problem}") from problem
     return value
+
+
+def _perform(opcode: str, argument: Any, stack: list[Any], memo: dict[Any, Any]) -> None:
+    match opcode:
+        case "PROTO" | "FRAME" | "STOP":
+            pass
+        case _ if opcode in _PLAIN:
+            stack.append(argument)
+        case _ if opcode in _VALUES:
+            stack.append(_VALUES[opcode]())
+        case "MEMOIZE":
+            memo[len(memo)] = stack[-1]
+        case "BINPUT" | "LONG_BINPUT" | "PUT":
+            memo[argument] = stack[-1]
+        case "BINGET" | "LONG_BINGET" | "GET":
+            stack.append(memo[argument])
+        case "GLOBAL":
+            stack.append(str(argument).replace(" ", "."))
+        case "STACK_GLOBAL":
+            name, module = stack.pop(), stack.pop()
+            stack.append(f"{_text(module)}.{_text(name)}")
+        case "TUPLE":
+            stack.append(tuple(_above_mark(stack)))
+        case "TUPLE1" | "TUPLE2" | "TUPLE3":
+            count = int(opcode[-1])
+            if len(stack) < count:
+                raise ValueError("a tuple with too little in it")
+            stack[-count:] = [tuple(stack[-count:])]
+        case "SETITEM":
+            value, key = stack.pop(), stack.pop()
+            stack[-1][_text(key)] = value
+        case "SETITEMS":
+            items = _above_mark(stack)
+            stack[-1].update(zip(map(_text, items[::2]), items[1::2], strict=True))
+        case "APPEND":
+            value = stack.pop()
+            stack[-1].append(value)
+        case "APPENDS":
+            items = _above_mark(stack)
+            stack[-1].extend(items)
+        case "NEWOBJ":
+            arguments, kind = stack.pop(), stack.pop()
+            stack.append(PickledObject(_text(kind), tuple(arguments), {}))
+        case "BUILD":
+            state = stack.pop()
+            if not isinstance(state, dict):
+                raise ValueError(f"attributes of type {type(state).__name__}")
+            stack[-1].attributes.update(state)
+        case _:
+            raise PeerError(f"a pickle with {opcode}; only plain values and objects are read")
 
 
 def _above_mark(stack: list[Any]) -> list[Any]:
@@ -70,15 +103,6 @@ def _above_mark(stack: list[Any]) -> list[Any]:
     return items
 
 
-def _tuple_of(count: int) -> Callable[[list[Any]], None]:
-    def change(stack: list[Any]) -> None:
-        if len(stack) < count:
-            raise ValueError("a tuple with too little in it")
-        stack[-count:] = [tuple(stack[-count:])]
-
-    return change
-
-
 def _text(value: Any) -> str:
     """Check that a key or name is a text. Hashing or displaying a deeply nested value could end the process."""
     if not isinstance(value, str):
@@ -86,44 +110,6 @@ def _text(value: Any) -> str:
     return value
 
 
-def _set_items(stack: list[Any]) -> None:
-    items = _above_mark(stack)
-    stack[-1].update(zip(map(_text, items[::2]), items[1::2], strict=True))
-
-
-def _set_item(stack: list[Any]) -> None:
-    value, key = stack.pop(), stack.pop()
-    stack[-1][_text(key)] = value
-
-
-def _append(stack: list[Any]) -> None:
-    value = stack.pop()
-    stack[-1].append(value)
-
-
-def _extend(stack: list[Any]) -> None:
-    values = _above_mark(stack)
-    stack[-1].extend(values)
-
-
-def _make(stack: list[Any]) -> None:
-    arguments, kind = stack.pop(), stack.pop()
-    stack.append(PickledObject(_text(kind), tuple(arguments), {}))
-
-
-def _build(stack: list[Any]) -> None:
-    state = stack.pop()
-    if not isinstance(state, dict):
-        raise ValueError(f"attributes of type {type(state).__name__}")
-    stack[-1].attributes.update(state)
-
-
-def _import(stack: list[Any]) -> None:
-    name, module = stack.pop(), stack.pop()
-    stack.append(f"{_text(module)}.{_text(name)}")
-
-
-_IGNORED = ("PROTO", "FRAME", "STOP")
 _PLAIN = frozenset(
     [
         "BINUNICODE",
@@ -156,21 +142,6 @@ _VALUES: dict[str, Callable[[], Any]] = {
     "MARK": lambda: _MARK,
 }
 """The opcodes that put another value on the stack."""
-
-_CHANGES: dict[str, Callable[[list[Any]], None]] = {
-    "TUPLE1": _tuple_of(1),
-    "TUPLE2": _tuple_of(2),
-    "TUPLE3": _tuple_of(3),
-    "TUPLE": lambda stack: stack.append(tuple(_above_mark(stack))),
-    "SETITEMS": _set_items,
-    "SETITEM": _set_item,
-    "APPEND": _append,
-    "APPENDS": _extend,
-    "NEWOBJ": _make,
-    "BUILD": _build,
-    "STACK_GLOBAL": _import,
-}
-"""The opcodes that take values from the stack."""
 
 
 def write(value: Any) -> bytes:
