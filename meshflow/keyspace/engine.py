@@ -135,7 +135,7 @@ class Engine:
 
     def disconnect(self, client: Client) -> None:
         """Remove a client. It gets no more values, and loses its watches, subscriptions and waiting requests."""
-        client.is_connected = _never
+        client.is_connected = lambda: False
         self._waiting.drop(client)
         client.watch.clear()
         self.channels.unsubscribe_all(client)
@@ -375,20 +375,12 @@ class Engine:
         muted, client.muted = client.muted, ""
         client.guard()
         reply = self._answer(client, request)
-        if isinstance(reply, Wait):
+        sets_muting = isinstance(command, Command) and command.name == "client|reply"
+        stays_off = muted == "off" and not client.muted and not sets_muting
+        if isinstance(reply, Wait) or stays_off:
             client.muted = muted
             client.guard()
-            return reply
-        if (
-            not client.muted
-            and muted == "off"
-            and not (isinstance(command, Command) and command.name == "client|reply")
-        ):
-            client.muted = muted
-            client.guard()
-        elif isinstance(command, Command) and command.name == "client|reply":
-            return reply
-        return Several()
+        return reply if isinstance(reply, Wait) or sets_muting else Several()
 
     def _serve_waiting(self) -> None:
         """Repeat the requests that wait for changed keys, until no further keys change."""
@@ -423,10 +415,6 @@ def _serve_get_pipeline(client: Client, requests: Sequence[list[bytes]]) -> bool
     nothing = write(None, client.protocol)
     client.output += [nothing if value is None else b"$%d\r\n%b\r\n" % (len(value), value) for value in values]
     return True
-
-
-def _never() -> bool:
-    return False
 
 
 def call_from_script(client: Client | None, request: list[bytes]) -> Reply:
