@@ -5,6 +5,7 @@ import hashlib
 import json
 import math
 from collections.abc import Callable
+from functools import reduce
 from importlib.resources import files
 from typing import Any, NamedTuple
 
@@ -126,11 +127,7 @@ class Scripts:
         Raises:
             CommandError: the script has failed. Its changes remain.
         """
-        is_ok, result = self._run(self._compiled[digest], self._lua.table_from(keys), self._lua.table_from(arguments))
-        if is_ok:
-            return self._reply(result)
-        text, place = (result[name].decode(errors="surrogateescape") for name in (b"err", b"place"))
-        raise CommandError(f"{text} script: {digest.decode()}, on {place}.")
+        return self._result_of(self._compiled[digest], digest, keys, arguments)
 
     def functions_in(self, name: bytes, text: bytes) -> "dict[bytes, Function]":
         """The functions of a library, by name.
@@ -156,11 +153,14 @@ class Scripts:
         Raises:
             CommandError: the function has failed. Its changes remain.
         """
-        is_ok, result = self._run(function.callback, self._lua.table_from(keys), self._lua.table_from(arguments))
+        return self._result_of(function.callback, function.name, keys, arguments)
+
+    def _result_of(self, code: Any, name: bytes, keys: list[bytes], arguments: list[bytes]) -> Reply:
+        is_ok, result = self._run(code, self._lua.table_from(keys), self._lua.table_from(arguments))
         if is_ok:
             return self._reply(result)
-        text, place = (result[name].decode(errors="surrogateescape") for name in (b"err", b"place"))
-        raise CommandError(f"{text} script: {function.name.decode()}, on {place}.")
+        text, place = (result[part].decode(errors="surrogateescape") for part in (b"err", b"place"))
+        raise CommandError(f"{text} script: {name.decode()}, on {place}.")
 
     # --- between Lua and commands ---
 
@@ -345,10 +345,7 @@ def _unsigned(number: float) -> int:
 
 def _fold(operation: Callable[[int, int], int]) -> Callable[..., int]:
     def apply(first: float, *others: float) -> int:
-        result = int(first)
-        for other in others:
-            result = operation(result, int(other))
-        return _signed(result)
+        return _signed(reduce(operation, map(int, others), int(first)))
 
     return apply
 
