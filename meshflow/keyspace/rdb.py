@@ -10,6 +10,7 @@ Sources: https://rdb.fnordig.de/file_format.html, https://github.com/antirez/lis
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from meshflow.keyspace.database import Value
 from meshflow.keyspace.dumps import dump_value, load_value
@@ -98,11 +99,8 @@ def value_of(data: bytes) -> Value:
     Raises:
         CommandError: the payload is invalid, or contains an unknown type.
     """
-    reader = _checked_reader(data)
-    try:
+    with _reading(data) as reader:
         return _VALUES[reader.byte()](reader)
-    except (IndexError, KeyError, ValueError, struct.error) as problem:
-        raise CommandError("ERR Bad data format") from problem
 
 
 def functions_of(data: bytes) -> list[bytes]:
@@ -111,23 +109,25 @@ def functions_of(data: bytes) -> list[bytes]:
     Raises:
         CommandError: the data is not such a payload.
     """
-    reader, found = _checked_reader(data), []
-    try:
+    found = []
+    with _reading(data) as reader:
         while reader:
             if reader.byte() != _FUNCTION:
                 raise CommandError("ERR given type is not a function")
             found.append(reader.text())
-    except (IndexError, ValueError, struct.error) as problem:
-        raise CommandError("ERR Bad data format") from problem
     return found
 
 
-def _checked_reader(data: bytes) -> "_Reader":
-    if len(data) < 10 or struct.unpack_from("<H", data, len(data) - 10)[0] > _VERSION:
+@contextmanager
+def _reading(data: bytes) -> Iterator["_Reader"]:
+    """The reader of a payload. Errors within the block count as its damage."""
+    body, version, checksum = data[:-10], int.from_bytes(data[-10:-8], "little"), int.from_bytes(data[-8:], "little")
+    if len(data) < 10 or version > _VERSION or crc64(data[:-8]) != checksum:
         raise CommandError("ERR DUMP payload version or checksum are wrong")
-    if crc64(data[:-8]) != struct.unpack("<Q", data[-8:])[0]:
-        raise CommandError("ERR DUMP payload version or checksum are wrong")
-    return _Reader(data[:-10])
+    try:
+        yield _Reader(body)
+    except (IndexError, KeyError, ValueError, struct.error) as problem:
+        raise CommandError("ERR Bad data format") from problem
 
 
 class _Reader:
