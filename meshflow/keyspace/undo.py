@@ -8,12 +8,8 @@ from meshflow.keyspace.replies import Pairs
 Undo = Callable[[list[bytes], Any], list[bytes]]
 
 
-def _pop_left(request: list[bytes], reply: Any) -> list[bytes]:
-    return [b"LPUSH", request[1], *reversed(reply)] if isinstance(reply, list) else [b"LPUSH", request[1], reply]
-
-
-def _pop_right(request: list[bytes], reply: Any) -> list[bytes]:
-    return [b"RPUSH", request[1], *reversed(reply)] if isinstance(reply, list) else [b"RPUSH", request[1], reply]
+def _elements(reply: Any) -> list[bytes]:
+    return reply if isinstance(reply, list) else [reply]
 
 
 def _pop_many(request: list[bytes], reply: Any) -> list[bytes]:
@@ -30,13 +26,9 @@ def _scores(key: bytes, pairs: Any) -> list[bytes]:
     return [b"ZADD", key, *(part for member, score in pairs for part in (repr(float(score)).encode(), member))]
 
 
-def _add(request: list[bytes], reply: Any) -> list[bytes]:
-    return [b"SADD", request[1], *(reply if isinstance(reply, list) else [reply])]
-
-
 UNDO: dict[str, Undo] = {
-    "lpop": _pop_left,
-    "rpop": _pop_right,
+    "lpop": lambda request, reply: [b"LPUSH", request[1], *reversed(_elements(reply))],
+    "rpop": lambda request, reply: [b"RPUSH", request[1], *reversed(_elements(reply))],
     "blpop": lambda _, reply: [b"LPUSH", *reply],
     "brpop": lambda _, reply: [b"RPUSH", *reply],
     "lmpop": _pop_many,
@@ -47,7 +39,7 @@ UNDO: dict[str, Undo] = {
     "bzpopmax": lambda _, reply: _scores(reply[0], [reply[1:]]),
     "zmpop": lambda _, reply: _scores(*reply),
     "bzmpop": lambda _, reply: _scores(*reply),
-    "spop": _add,
+    "spop": lambda request, reply: [b"SADD", request[1], *_elements(reply)],
 }
 """For each command, a function that returns the request to put back the values in the reply. Commands that move values
 to another key are not included, because these values are not lost."""
