@@ -26,5 +26,3 @@ class Pause(NamedTuple):
 
 class Paused(Wait):
     """The answer for such a request. It runs when the pause is over."""
-
-    __slots__ = ()

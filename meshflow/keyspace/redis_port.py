@@ -30,6 +30,7 @@ from meshflow.keyspace.cluster.member import ClusterMember
 from meshflow.keyspace.engine import Engine
 from meshflow.keyspace.replies import CommandError
 from meshflow.keyspace.resp import inline_request, write
+from meshflow.protocol.structs import Struct, field
 
 _LOG = logging.getLogger("meshflow.redis")
 
@@ -56,28 +57,18 @@ _DELIVERY_POLL_S = 0.001, 0.01, 0.1, 1.0
 them after all pauses, the client is gone or stuck, and another client gets the values."""
 
 
-class RedisPort:
-    """All connections of one keeper.
+class RedisPort(Struct, eq=False):
+    """All connections of one keeper."""
 
-    Args:
-        engine: the engine that runs their requests.
-        member: the cluster member behind the engine.
-        wake: called soon after there is something to `deliver`.
-    """
-
-    def __init__(
-        self,
-        engine: Engine,
-        member: ClusterMember,
-        loop: asyncio.AbstractEventLoop,
-        wake: Callable[[], None],
-    ) -> None:
-        self.engine = engine
-        self.member = member
-        self.loop = loop
-        self.wake = wake
-        self.connections: dict[Client, Connection] = {}
-        self._servers: list[asyncio.Server] = []
+    engine: Engine
+    """It runs their requests."""
+    member: ClusterMember
+    """The cluster member behind the engine."""
+    loop: asyncio.AbstractEventLoop
+    wake: Callable[[], None]
+    """Called soon after there is something to `deliver`."""
+    connections: "dict[Client, Connection]" = field(default_factory=dict)
+    _servers: list[asyncio.Server] = field(default_factory=list)
 
     async def listen(self, host: str, port: int) -> int:
         """Open a TCP port, and return its number. With `port` 0, this is any free port.

@@ -7,6 +7,8 @@ meaning.
 from collections.abc import Iterable
 from typing import TypeAlias
 
+from meshflow.protocol.structs import Struct
+
 
 class CommandError(Exception):
     """Refuses a command. The text begins with the error code for clients, as in `WRONGTYPE Operation against`."""
@@ -49,26 +51,16 @@ Reply: TypeAlias = (
 OK = "OK"
 
 
-class Wait:
-    """The answer of a command that has no result yet: it runs again when one of `keys` was written.
+class Wait(Struct, eq=False):
+    """The answer of a command that has no result yet: it runs again when one of `keys` was written."""
 
-    Args:
-        keys: the keys for which it waits.
-        timeout_s: the maximum time; 0: no limit.
-        otherwise: the answer after that time. In transactions and scripts, where nothing can wait, the client gets it
-            at once.
-        request: the request that runs again, if it differs from the first one.
-    """
-
-    __slots__ = ("keys", "otherwise", "request", "timeout_s")
-
-    def __init__(
-        self, keys: list[bytes], timeout_s: float, otherwise: Reply, request: list[bytes] | None = None
-    ) -> None:
-        self.keys = keys
-        self.timeout_s = timeout_s
-        self.otherwise = otherwise
-        self.request = request
+    keys: list[bytes]
+    timeout_s: float
+    """The maximum time; 0: no limit."""
+    otherwise: Reply
+    """The answer after that time. In transactions and scripts, where nothing can wait, the client gets it at once."""
+    request: list[bytes] | None = None
+    """The request that runs again, if it differs from the first one."""
 
 
 def as_text(word: bytes) -> str:

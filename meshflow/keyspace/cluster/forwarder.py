@@ -20,6 +20,7 @@ from meshflow.keyspace.replies import CommandError, Wait
 from meshflow.keyspace.resp import write
 from meshflow.keyspace.table import COMMANDS, Command, find_command
 from meshflow.protocol.keyspace_messages import ClientReply, ClientRequest, Layout
+from meshflow.protocol.structs import Struct
 
 _MAX_BATCH = 256
 """The maximum number of requests of one client that are sent together."""
@@ -27,19 +28,16 @@ _MAX_BATCH = 256
 _IN_DOUBT = "; this request was already sent there, and may have been run"
 
 
-class _Pending:
+class _Pending(Struct, frozen=False):
     """The requests for which a client waits."""
 
-    __slots__ = ("count", "gives_last", "is_old", "request")
-
-    def __init__(self) -> None:
-        self.request: ClientRequest | None = None
-        """The sent message; None: it has not been sent, because there is no leader."""
-        self.count = 1
-        """The number of requests that are answered together."""
-        self.gives_last = False
-        """Whether the client gets only the last answer."""
-        self.is_old = False
+    request: ClientRequest | None = None
+    """The sent message; None: it has not been sent, because there is no leader."""
+    count: int = 1
+    """The number of requests that are answered together."""
+    gives_last: bool = False
+    """Whether the client gets only the last answer."""
+    is_old: bool = False
 
 
 class Forwarder:
