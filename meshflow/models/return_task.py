@@ -8,7 +8,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
-from meshflow.models.wiring import Handle, ValueOf, Wiring, map_leaves
+from meshflow.models.wiring import ValueOf, Wiring, map_leaves
 from meshflow.protocol.graph import RETURN_SLOT
 
 _NAME = "return"
@@ -44,14 +44,7 @@ class ReturnTask(BaseTask):
 def as_one_result(wiring: Wiring, returned: Any) -> Any:
     """What a workflow function has returned; or if this contains handles, the handle of a new task that returns it."""
     parents: dict[str, None] = {}
-
-    def wire(leaf: Any) -> Any:
-        if not isinstance(leaf, Handle):
-            return leaf
-        parents[leaf.name] = None
-        return wiring.value_of(leaf, _NAME)
-
-    value = map_leaves(returned, wire)
+    value = map_leaves(returned, wiring.handle_replacer(_NAME, parents))
     if not parents or type(value) is ValueOf:
         return returned
     queue = wiring.task(next(iter(parents))).queue  # Its nodes have the packages for the result.

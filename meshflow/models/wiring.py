@@ -279,6 +279,17 @@ class Wiring:
             )
         return PartOf(handle.name, handle._path) if handle._path else ValueOf(handle.name)
 
+    def handle_replacer(self, user: str, parents: dict[str, None]) -> Callable[[Any], Any]:
+        """The function that replaces handles in the arguments of the task `user`, and adds their tasks to `parents`."""
+
+        def wire(leaf: Any) -> Any:
+            if not isinstance(leaf, Handle):
+                return leaf
+            parents[leaf.name] = None
+            return self.value_of(leaf, user)
+
+        return wire
+
     def add(self, task: BaseTask, parents: Iterable[str]) -> Handle[Any]:
         """Record a task that is given the values of `parents`."""
         self._indices[task.name] = len(self._tasks)

@@ -27,21 +27,8 @@ def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> 
         for index, each in enumerate(lists, 1)
     ]
     parents: dict[str, None] = {}
-    wire = handle_replacer(wiring, name, parents)
+    wire = wiring.handle_replacer(name, parents)
     return [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)], parents
-
-
-def handle_replacer(wiring: Wiring, name: str, parents: dict[str, None]) -> Callable[[Any], Any]:
-    """The function that replaces handles in the arguments of the task `name`, and adds their tasks to `parents`."""
-
-    def wire(leaf: Any) -> Any:
-        if not isinstance(leaf, Handle):
-            return leaf
-        value = wiring.value_of(leaf, name)
-        parents[value.task] = None
-        return value
-
-    return wire
 
 
 def wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: str) -> Any:

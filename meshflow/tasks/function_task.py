@@ -26,7 +26,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Handle, Wiring, current_wiring
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import random_streams
-from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
+from meshflow.tasks.call_arguments import wire_argument, wire_lists
 from meshflow.tasks.mapping import MAX_ROWS as MAX_ROWS
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
@@ -275,7 +275,7 @@ class TaskFunction(Generic[T]):
         """A call with its handles replaced by placeholders, and the tasks to which the handles belong."""
         bound = bind_call(self.name, self.function, signature_of(self.function), arguments, keywords)
         parents: dict[str, None] = {}
-        wire = handle_replacer(wiring, name, parents)
+        wire = wiring.handle_replacer(name, parents)
         for parameter, value in bound.arguments.items():
             bound.arguments[parameter] = wire_argument(value, wire, parameter, name)
         return bound, parents

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from meshflow.errors import UsageError
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
-from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
+from meshflow.tasks.call_arguments import wire_argument, wire_lists
 from meshflow.tasks.mapping import inside_lists
 from meshflow.tasks.row_files import MergedMap
 from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs, result_argument
@@ -41,7 +41,7 @@ def add_step(
     """
     called, step._name = step.name, wiring.unique_name(step.name)
     shared: dict[str, None] = {}
-    wire = handle_replacer(wiring, step.name, shared)
+    wire = wiring.handle_replacer(step.name, shared)
     lists, listed = wire_lists(wiring, step.name, called, arguments) if is_mapped else ([], {})
     given = map(Cell, range(len(lists))) if is_mapped else arguments
     step._arguments = tuple(wire_argument(each, wire, str(at), step.name) for at, each in enumerate(given, 1))
