@@ -4,35 +4,10 @@ from collections.abc import Iterator, Mapping
 from typing import Protocol
 
 from meshflow.models.exceptions import EventTypeUnknown, JobEventTypeUnsupported, WorkerEventTypeUnsupported
-from meshflow.queue.models import (
-    JobAbortedEvent,
-    JobCancelledEvent,
-    JobEvent,
-    JobFailedEvent,
-    JobLostEvent,
-    JobNotedEvent,
-    JobQueuedEvent,
-    JobSkippedEvent,
-    JobStartedEvent,
-    JobStoppedEvent,
-    JobSucceededEvent,
-)
+from meshflow.queue import models
+from meshflow.queue.models import JobEvent
 
-_MODELS: dict[str, type[JobEvent]] = {
-    model.event: model
-    for model in (
-        JobStartedEvent,
-        JobSucceededEvent,
-        JobStoppedEvent,
-        JobAbortedEvent,
-        JobFailedEvent,
-        JobSkippedEvent,
-        JobQueuedEvent,
-        JobLostEvent,
-        JobCancelledEvent,
-        JobNotedEvent,
-    )
-}
+_MODELS = {model.event: model for model in JobEvent.__subclasses__() if model.__module__ == models.__name__}
 
 
 def create_event_model(event: Mapping[str, object]) -> JobEvent:
