@@ -3,6 +3,7 @@
 import grp
 import os
 import pwd
+from collections.abc import Callable
 from dataclasses import dataclass
 
 
@@ -26,29 +27,20 @@ def resolve(user: int | str | None, group: int | str | None) -> Identity:
     Raises:
         ValueError: this host does not know the name.
     """
-    user_id = _user_id(user)
-    group_id = _group_id(group)
+    user_id = _id_of("user", user, lambda name: pwd.getpwnam(name).pw_uid)
+    group_id = _id_of("group", group, lambda name: grp.getgrnam(name).gr_gid)
     if user_id is None or group_id is None or os.geteuid() != 0:
         return Identity(user_id, group_id)
     return Identity(user_id, group_id, _groups_of(user_id, group_id))
 
 
-def _user_id(user: int | str | None) -> int | None:
-    if not isinstance(user, str):
-        return user
+def _id_of(kind: str, given: int | str | None, look_up: Callable[[str], int]) -> int | None:
+    if not isinstance(given, str):
+        return given
     try:
-        return pwd.getpwnam(user).pw_uid
+        return look_up(given)
     except KeyError as exc:
-        raise ValueError(f"unknown user {user!r} on this host") from exc
-
-
-def _group_id(group: int | str | None) -> int | None:
-    if not isinstance(group, str):
-        return group
-    try:
-        return grp.getgrnam(group).gr_gid
-    except KeyError as exc:
-        raise ValueError(f"unknown group {group!r} on this host") from exc
+        raise ValueError(f"unknown {kind} {given!r} on this host") from exc
 
 
 def _groups_of(user_id: int, group_id: int) -> tuple[int, ...]:
