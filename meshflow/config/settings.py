@@ -427,7 +427,9 @@ def _plain_value(kind: object, rule: _Rule, key: Key, sourced: SourcedValue) -> 
     reader, expected = _READERS[kind]
     # A number may have been written as a text, and names without brackets. A path may contain a comma.
     is_text = sourced.is_text or (isinstance(sourced.value, str) and not rule.is_path)
-    value = reader(replace(sourced, is_text=is_text))
+    value = None
+    with suppress(ValueError):
+        value = reader(replace(sourced, is_text=is_text))
     has_curly_quotes = isinstance(sourced.value, str) and sourced.value.startswith(("“", "„", "”"))
     if value is None or has_curly_quotes:
         is_bare = kind is str and not isinstance(sourced.value, list | dict)
@@ -455,25 +457,19 @@ def _text(sourced: SourcedValue) -> str | None:
     return sourced.value if isinstance(sourced.value, str) else None
 
 
-def _integer(sourced: SourcedValue) -> int | None:
-    with suppress(ValueError):
-        return amounts.count(int(str(sourced.value)) if sourced.is_text else sourced.value)
-    return None
+def _integer(sourced: SourcedValue) -> int:
+    return amounts.count(int(str(sourced.value)) if sourced.is_text else sourced.value)
 
 
-def _switch(sourced: SourcedValue) -> bool | None:
-    with suppress(ValueError):
-        return parse_bool(sourced.value)
-    return None
+def _switch(sourced: SourcedValue) -> bool:
+    return parse_bool(sourced.value)
 
 
 def _offers(sourced: SourcedValue) -> tuple[str, ...] | None:
     value = sourced.value
     words = tuple(f"{name}={count}" for name, count in value.items()) if isinstance(value, dict) else _texts(sourced)
-    with suppress(ValueError):
-        amounts.offered_amounts(words or ())
-        return words
-    return None
+    amounts.offered_amounts(words or ())
+    return words
 
 
 def _texts(sourced: SourcedValue) -> tuple[str, ...] | None:
@@ -492,6 +488,7 @@ _READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     Offers: (_offers, "names with counts, such as [detector=1]"),
     tuple[str, ...]: (_texts, "a list of texts"),
 }
+"""The reader of each type, and what it expects. For other values, it returns None or raises ValueError."""
 
 
 def _check_values(settings: Settings, given: Mapping[Key, SourcedValue]) -> None:
