@@ -33,7 +33,7 @@ def logs_of(store: Store, run: RunId) -> list[Event]:
     """The entries in the log of a workflow run, and in those of its dag runs."""
     batches = _batches(store, run)
     names = names_of_nodes(store)
-    found = list(_plain(run, batches, names))
+    found = list(_events(run, batches, names, []))
     for batch in batches:
         for entry in batch.entries:
             if isinstance(entry, records.DagStarted):
@@ -58,32 +58,25 @@ def _batches(store: Store, run: RunId) -> list[records.Batch]:
         found += part
 
 
-def _plain(run: RunId, batches: list[records.Batch], names: dict[NodeId, str]) -> Iterator[Event]:
-    for batch in batches:
-        for entry in batch.entries:
-            if isinstance(entry, records.Claimed):
-                yield Claimed(run, batch.seq, entry.epoch, names.get(entry.node, entry.node))
-            elif isinstance(entry, records.RunEnded):
-                yield LoggedRunEnd(run, batch.seq, entry.state.value)
-
-
 def _dag(store: Store, workflow: RunId, started: records.DagStarted, names: dict[NodeId, str]) -> Iterator[Event]:
     run = dag_run_id(workflow, started.name)
     (blob,) = store.perform([GetBlob(workflow, f"dag/{started.dag}")])
     assert isinstance(blob, bytes)
-    tasks = [task.name for task in wire.decode(DagDefinition, blob).spec.tasks]
-    for batch in _batches(store, run):
+    tasks = [f"{started.name}/{task.name}" for task in wire.decode(DagDefinition, blob).spec.tasks]
+    return _events(run, _batches(store, run), names, tasks)
+
+
+def _events(run: RunId, batches: list[records.Batch], names: dict[NodeId, str], tasks: list[str]) -> Iterator[Event]:
+    for batch in batches:
         for entry in expand_packs(batch.entries):
             match entry:
                 case records.Claimed():
                     yield Claimed(run, batch.seq, entry.epoch, names.get(entry.node, entry.node))
                 case records.TaskStarted():
-                    name = f"{started.name}/{tasks[entry.task]}"
-                    yield LoggedStart(run, batch.seq, name, entry.attempt)
+                    yield LoggedStart(run, batch.seq, tasks[entry.task], entry.attempt)
                 case records.TaskEnded():
-                    name = f"{started.name}/{tasks[entry.task]}"
-                    state = entry.state.value
-                    tasks += [instance_name(tasks[entry.task], each) for each in range(len(entry.rows or ()))]
+                    name, state = tasks[entry.task], entry.state.value
+                    tasks += [instance_name(name, each) for each in range(len(entry.rows or ()))]
                     yield LoggedEnd(run, batch.seq, name, entry.attempt, state, not entry.retry, entry.node)
                 case records.RunEnded():
                     yield LoggedRunEnd(run, batch.seq, entry.state.value)
