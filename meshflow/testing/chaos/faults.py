@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -100,54 +100,38 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
     Raises:
         ChaosFailed: a required program has failed.
     """
-    names = tuple(host.name for host in hosts)
-    match fault:
-        case Fault.NONE:
-            return ActiveFault((), lambda: (True, "nothing was done"), lambda: None)
-        case Fault.KILL | Fault.KILL_ALL:
-            prove, heal = _kill(hosts)
-        case Fault.PAUSE:
-            prove, heal = _pause(hosts[0])
-        case Fault.SLOW:
-            prove, heal = _slow(hosts[0])
-        case Fault.PARTITION:
-            prove, heal = _drop(hosts[0], _BOTH_WAYS)
-        case Fault.ONE_WAY:
-            prove, heal = _drop(hosts[0], [_BOTH_WAYS[choice % 2]])
-        case Fault.LOSS:
-            prove, heal = _drop(hosts[0], _BOTH_WAYS, _LOSS_PERCENT)
-        case Fault.LINK_DOWN:
-            prove, heal = _link_down(hosts[0])
-        case Fault.SLOW_LINK:
-            prove, heal = _throttle(hosts[0])
-        case Fault.DELAY:
-            prove, heal = _delay(hosts[0], choice)
-        case Fault.OUTAGE:
-            prove, heal = _outage(hosts[0], probe)
-        case Fault.DISK_FULL:
-            prove, heal = _fill(hosts[0])
-        case Fault.WIPE | Fault.MOVE:
-            prove, heal = _vanish(hosts[0], hosts[0].wipe if fault is Fault.WIPE else hosts[0].move)
-        case Fault.DEAF:
-            prove, heal = _drop(hosts[0], ["input"], only_new=True)
-        case Fault.DEAF_NEWCOMER:
-            prove, heal = _drop(hosts[0], ["input"], only_new=True)
-            hosts[0].start()
-        case Fault.MUTE:
-            prove, heal = _drop(hosts[0], ["output"])
-        case Fault.NO_DIALLING:
-            prove, heal = _drop(hosts[0], ["output"], only_new=True)
-        case Fault.CUT_LINK:
-            prove, heal = _drop(hosts[0], _BOTH_WAYS, peer=hosts[1])
-        case Fault.CRAWLING_LINK:
-            prove, heal = _throttle(hosts[0], _CRAWL, _CRAWL)
-        case Fault.STARVED:
-            prove, heal = _slow(hosts[0], _STARVED_S[choice % len(_STARVED_S)])
-        case Fault.HANGING_DISK:
-            prove, heal = _freeze(hosts[0])
-        case Fault.NO_DATA:
-            prove, heal = _hide_data(hosts[0])
-    return ActiveFault(names, prove, heal)
+    if fault is Fault.NONE:
+        return ActiveFault((), lambda: (True, "nothing was done"), lambda: None)
+    host = hosts[0]
+    ways: dict[Fault, Callable[[], _Pair]] = {
+        Fault.KILL: lambda: _kill(hosts),
+        Fault.KILL_ALL: lambda: _kill(hosts),
+        Fault.PAUSE: lambda: _pause(host),
+        Fault.SLOW: lambda: _slow(host),
+        Fault.PARTITION: lambda: _drop(host, _BOTH_WAYS),
+        Fault.ONE_WAY: lambda: _drop(host, [_BOTH_WAYS[choice % 2]]),
+        Fault.LOSS: lambda: _drop(host, _BOTH_WAYS, _LOSS_PERCENT),
+        Fault.LINK_DOWN: lambda: _link_down(host),
+        Fault.SLOW_LINK: lambda: _throttle(host),
+        Fault.DELAY: lambda: _delay(host, choice),
+        Fault.OUTAGE: lambda: _outage(host, probe),
+        Fault.DISK_FULL: lambda: _fill(host),
+        Fault.WIPE: lambda: _vanish(host, host.wipe),
+        Fault.MOVE: lambda: _vanish(host, host.move),
+        Fault.DEAF: lambda: _drop(host, ["input"], only_new=True),
+        Fault.DEAF_NEWCOMER: lambda: _drop(host, ["input"], only_new=True),
+        Fault.MUTE: lambda: _drop(host, ["output"]),
+        Fault.NO_DIALLING: lambda: _drop(host, ["output"], only_new=True),
+        Fault.CUT_LINK: lambda: _drop(host, _BOTH_WAYS, peer=hosts[1]),
+        Fault.CRAWLING_LINK: lambda: _throttle(host, _CRAWL, _CRAWL),
+        Fault.STARVED: lambda: _slow(host, _STARVED_S[choice % len(_STARVED_S)]),
+        Fault.HANGING_DISK: lambda: _freeze(host),
+        Fault.NO_DATA: lambda: _hide_data(host),
+    }
+    prove, heal = ways[fault]()
+    if fault is Fault.DEAF_NEWCOMER:
+        host.start()
+    return ActiveFault(tuple(each.name for each in hosts), prove, heal)
 
 
 def lose(fault: Fault, host: Host) -> ActiveFault:
@@ -393,12 +377,9 @@ def _fill(host: Host) -> _Pair:
 
 def _compact(store: Path) -> None:
     """Remove the unused space of the store: the free part of its file, and its log."""
-    connection = sqlite3.connect(store, timeout=_COMPACT_S, isolation_level=None)
-    try:
+    with closing(sqlite3.connect(store, timeout=_COMPACT_S, isolation_level=None)) as connection:
         connection.execute("VACUUM")
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-    finally:
-        connection.close()
 
 
 def _write_until_full(path: Path) -> None:
