@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from meshflow.ids import NodeId, RunId, dag_run_id, workflow_of
-from meshflow.protocol import wire
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.graph import DagDefinition, Edge
 from meshflow.protocol.member import Status
@@ -40,7 +39,7 @@ from meshflow.protocol.records import (
     TaskStarted,
     Value,
 )
-from meshflow.protocol.requests import GetBlob, ListRuns, ReadLog
+from meshflow.protocol.requests import ListRuns, ReadLog
 from meshflow.testing.sim.cluster import WALL_OFFSET_S, Cluster
 from meshflow.testing.sim.dagchecks import DagHistory, check_dag
 from meshflow.testing.sim.expected import program_of
@@ -172,11 +171,9 @@ def _check_workflow(cluster: Cluster, run: RunId, executions: dict[RunId, list[E
 
 def _history(cluster: Cluster, run: RunId, started: DagStarted, executions: dict[RunId, list[Execution]]) -> DagHistory:
     dag_run = dag_run_id(run, started.name)
-    (blob,) = cluster.world.store.perform([GetBlob(run, f"dag/{started.dag}")])
-    assert isinstance(blob, bytes)
     batches = log_of(cluster, dag_run)
     state = _check_end(cluster, dag_run, batches)
-    definition = wire.decode(DagDefinition, blob)
+    definition = cluster.definition(run, started.dag)
     dag = expand(definition, (entry for batch in batches for entry in batch.entries), cluster.world.content)
     past: list[Execution] = []
     retried = cluster.retries.get(run)

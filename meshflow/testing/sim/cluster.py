@@ -205,12 +205,9 @@ class Cluster:
         perform_steps(self.world.store, retry.steps())
         (spec,) = self.world.store.perform([GetBlob(new, "workflow")])
         assert isinstance(spec, bytes)
-        for key in [f"dag/{dag}" for dag in wire.decode(WorkflowSpec, spec).dags]:
-            (blob,) = self.world.store.perform([GetBlob(new, key)])
-            assert isinstance(blob, bytes)
-            self.world.store.perform(
-                [PutBlob(new, key, wire.encode(without_failures(wire.decode(DagDefinition, blob))))]
-            )
+        for dag in wire.decode(WorkflowSpec, spec).dags:
+            repaired = without_failures(self.definition(new, dag))
+            self.world.store.perform([PutBlob(new, f"dag/{dag}", wire.encode(repaired))])
         self.retries[new] = run
         self.accepted.append(new)
         self._hint(new)
@@ -232,6 +229,12 @@ class Cluster:
         (record,) = self.world.store.perform([LoadRun(run)])
         assert isinstance(record, RunRecord), f"there is no run {run}"
         return record
+
+    def definition(self, run: RunId, dag: str) -> DagDefinition:
+        """The stored definition of a dag of this workflow run."""
+        (blob,) = self.world.store.perform([GetBlob(run, f"dag/{dag}")])
+        assert isinstance(blob, bytes), f"run {run} has no dag {dag!r}"
+        return wire.decode(DagDefinition, blob)
 
     # --- time ---
 

@@ -9,10 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
-from meshflow.protocol import wire
 from meshflow.protocol.events import RunClaimed
-from meshflow.protocol.graph import DagDefinition
-from meshflow.protocol.requests import GetBlob
 from meshflow.testing.sim.checks import sent_about_runs
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.world import Execution
@@ -76,10 +73,8 @@ def idle_waits_s(cluster: Cluster, waiting: Sequence[tuple[float, float]], queue
 
 def _parents_in(cluster: Cluster, run: RunId) -> dict[int, list[int]]:
     dag = dag_run_name(run).rpartition(":")[0]
-    (blob,) = cluster.world.store.perform([GetBlob(workflow_of(run), f"dag/{dag}")])
-    assert isinstance(blob, bytes), f"there is no definition of {run}"
     parents: dict[int, list[int]] = {}
-    for edge in wire.decode(DagDefinition, blob).spec.edges:
+    for edge in cluster.definition(workflow_of(run), dag).spec.edges:
         parents.setdefault(edge.child, []).append(edge.parent)
     return parents
 
