@@ -183,18 +183,13 @@ class BaseTask:
             self._set_callbacks(name, queue=queue, callback_init=callback_init, callback_finally=callback_finally)
         needs = named_options(For.TASKS, {"timeout": timeout, **resources}) if resources else {}
         timeout = needs.pop("timeout", timeout)
-        if force_run:
-            self._force_run = True
-        if not propagate_skip:
-            self._propagate_skip = False
-        if skip_failed:
-            self._skips_failed = True
+        if force_run or skip_failed or not propagate_skip:
+            self._set_skipping(force_run=force_run, propagate_skip=propagate_skip, skip_failed=skip_failed)
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
-        if resumes != 0:  # It is not among the `JobOptions`, whose fields are fixed by the pickles in stores.
-            given = {"resumes": resumes, "at_most_once": bool(at_most_once)}
-            self._job_resumes = read_options(f"task {name!r}", given)["resumes"]
+        if resumes != 0:
+            self._set_resumes(name, resumes=resumes, at_most_once=bool(at_most_once))
         if needs:
             self._set_job_needs(name, needs)
         if always:
@@ -206,6 +201,18 @@ class BaseTask:
         for option, value in read_options(f"task {name!r}", given).items():
             if value is not None and option != "queue":
                 setattr(self, f"_{option}", value)
+
+    def _set_resumes(self, name: str, **given: object) -> None:
+        """It is not among the `JobOptions`, whose fields are fixed by the pickles in stores."""
+        self._job_resumes = read_options(f"task {name!r}", given)["resumes"]
+
+    def _set_skipping(self, *, force_run: bool, propagate_skip: bool, skip_failed: bool) -> None:
+        if force_run:
+            self._force_run = True
+        if not propagate_skip:
+            self._propagate_skip = False
+        if skip_failed:
+            self._skips_failed = True
 
     def _set_job_needs(self, name: str, options: Mapping[str, Any]) -> None:
         text, functions = split_needs(f"task {name!r}", self._job_options.timeout, options)
