@@ -5,6 +5,7 @@ pickle. The information that the mesh needs (queue, flags, retries) is sent sepa
 """
 
 import os
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, replace
 from enum import IntEnum
@@ -509,6 +510,7 @@ class BaseTask:
         try:
             if self.flow_env or self._job_env:
                 os.environ.update({**self.flow_env, **self._job_env})  # The process takes them back after the task.
+                time.tzset()
             if self._callback_init is not None:
                 self._callback_init(*arguments)
             action = self.run(*arguments)

@@ -97,3 +97,15 @@ def test_the_failure_of_a_run_has_the_class_of_its_error(client: Client, tmp_pat
     with pytest.raises(Refused) as caught:
         run.result("ask")
     assert isinstance(caught.value, NotFound)
+
+
+def test_env_sets_the_time_zone_of_a_function(client: Client) -> None:
+    @task(env={"TZ": "JST-9"})
+    def zone():
+        return time.strftime("%Z")
+
+    @workflow
+    def flow():
+        return zone()
+
+    assert client.submit(flow).result(timeout=60) == "JST"
