@@ -383,9 +383,11 @@ def buffered_results(progress: Progress, count: int) -> list[Any]:
     return results
 
 
-def flat_results(function: Callable[..., object], packed: bytes, repeats: Repeats | None = None) -> bytes | list[Any]:
+def flat_results(
+    function: Callable[..., object], packed: bytes, repeats: Repeats | None = None
+) -> tuple[bytes | list[Any], bool]:
     """The results of calls that were packed by `pack_flat`, for `unpack_flat`: packed in the same way, or as a list if
-    they are too large for one blob. Raises Terminated, or OSError if there is no memory for them."""
+    they are too large for one blob. And whether one is an error. Raises Terminated, or OSError without memory."""
 
     def call(data: Data, dump: Callable[[object, object, bool], Result]) -> Result:
         result, failure_count = _call(function, data, dump), 0
@@ -398,9 +400,10 @@ def flat_results(function: Callable[..., object], packed: bytes, repeats: Repeat
     *first, last = unpack_flat(packed)
     # No further call can change the last result, so it need not be copied here.
     results: list[Any] = [*(call(data, buffers.dump_result) for data in first), call(last, _dump_last)]
+    has_errors = any(type(each) is list for each in results)
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
-        return pack_flat(results)
-    return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results]
+        return pack_flat(results), has_errors
+    return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results], has_errors
 
 
 def _dump_last(value: object, data: object, may_move: bool) -> Any:

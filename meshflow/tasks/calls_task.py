@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
 from meshflow.core.caller.call_batches import Repeats
+from meshflow.dependencies.observer import observer
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -18,6 +19,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -66,7 +68,14 @@ class CallsTask(BaseTask):
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
         repeats = Repeats(self.retries, self.retry_delay, self.backoff) if self._repeats_errors else None
-        return Action.of(flat_results(self._function, self._calls, repeats))
+        results, has_errors = flat_results(self._function, self._calls, repeats)
+        if has_errors and self.cache:
+            observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
+        return Action.of(results)
+
+    def fingerprint_parts(self) -> dict[str, object]:
+        """As for all tasks. Errors are not kept, so it makes no difference whether they are repeated."""
+        return {name: value for name, value in super().fingerprint_parts().items() if name != "_repeats_errors"}
 
 
 def calls_dag(

@@ -23,7 +23,7 @@ DAG = dag_run_id(RUN, "calls:1")
 
 def value(*numbers: float) -> Value:
     """What a task hands on that has taken the roots of these."""
-    results = flat_results(math.sqrt, pack_flat([dump_arguments((number,)) for number in numbers]))
+    results, _ = flat_results(math.sqrt, pack_flat([dump_arguments((number,)) for number in numbers]))
     return Value(dump_inline(MultiTaskData(dataset=TaskData({RETURNED: (results,)}))))
 
 

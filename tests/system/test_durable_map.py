@@ -60,3 +60,19 @@ def test_calls_complete_after_client_dies(calm: RealMesh, client: Client) -> Non
         [sys.executable, "-c", program], env=calm.environment, cwd=calm.work, capture_output=True, text=True
     )
     assert client.run(ended.stdout.strip()).results(60.0) == list(range(1, 501)), ended.stderr
+
+
+def once_refused(number: int, log: str) -> int:
+    with open(log, "a") as file:  # A log is no dependency.
+        if file.write(".") and file.tell() == 1:
+            raise ConnectionRefusedError
+    return number
+
+
+def test_the_cache_keeps_no_errors(client: Client, tmp_path: Path) -> None:
+    def results(**options):
+        run = client.map_durable(once_refused, [7], log=f"{tmp_path}/log", cache=True, **options)
+        return run.results(60.0, return_exceptions=True)
+
+    assert isinstance(results()[0], ConnectionRefusedError)
+    assert (results(), results(retries=1), (tmp_path / "log").read_text()) == ([7], [7], "..")
