@@ -40,6 +40,6 @@ def test_a_fork_server_whose_node_ended_during_its_start_makes_no_folder(state):
     node.close()
     with control:
         code = f"from meshflow.processes.runner import fork_server; fork_server.main({control.fileno()})"
-        settings = json.dumps(["node", sys.path, {}, [], ""])
+        settings = json.dumps(["node", sys.path, {}, ""])
         subprocess.run([sys.executable, "-c", code], input=settings, text=True, pass_fds=[control.fileno()], check=True)
     assert not state.exists()
