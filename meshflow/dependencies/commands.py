@@ -132,7 +132,7 @@ class _Reader:
         self.found = NamedFiles({folder: None})
         self._environment = {**environment, "PWD": folder}
         self._folder = folder
-        self._seen: set[tuple[Argument, int]] = set()
+        self._seen: set[tuple[object, ...]] = set()
         self._script = ""
         """The one that is being read; empty: the command itself."""
         self._python = ""
@@ -239,7 +239,7 @@ class _Reader:
     def _add_argument(self, argument: Argument) -> None:
         """A word counts as it is. Unless it is a file, so do its parts, as in `--ref=a.fa,b.fa`."""
         text, pattern = argument
-        if (key := (argument, len(self.found.folders))) in self._seen or not text:
+        if (key := (argument, *self.found.folders)) in self._seen or not text:
             return
         self._seen.add(key)
         if not pattern and self._add_staged(text):
@@ -311,8 +311,8 @@ class _Reader:
         if not text and not is_python:
             return
         folders = [os.path.dirname(each) for each in (path, os.path.realpath(path))]
-        self.found.folders.update(dict.fromkeys(folders))
-        outer, self._script = self._script, path
+        outer, outer_folders = self._script, self.found.folders
+        self._script, self.found.folders = path, outer_folders | dict.fromkeys(folders)  # Only for its own words.
         if is_python:
             if not is_module:
                 self._add_roots(folders)
@@ -324,7 +324,7 @@ class _Reader:
             self._add_words(text)
         else:
             self._add_shell(text)
-        self._script = outer
+        self._script, self.found.folders = outer, outer_folders
 
     def _perl_modules(self, text: str) -> list[str]:
         """The paths that the modules of a Perl script may have."""

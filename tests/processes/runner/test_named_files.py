@@ -99,3 +99,8 @@ def test_a_script_that_is_not_understood_depends_on_all_modules(tmp_path, source
 def test_words_count_also_where_the_grammar_ends(tmp_path, text):
     made(tmp_path, {"a.txt": ""})
     assert existing(tmp_path, read(tmp_path, text).paths) == {"a.txt"}
+
+
+def test_only_the_words_of_a_script_are_looked_for_beside_it(tmp_path):
+    made(tmp_path, {"bin/a.sh": "cat gain.txt", "bin/gain.txt": "", "bin/raw.txt": ""})
+    assert existing(tmp_path, read(tmp_path, "sh bin/a.sh $raw", raw="raw.txt").paths) == {"bin/gain.txt"}
