@@ -10,6 +10,7 @@ import inspect
 import re
 import sys
 from collections.abc import Iterator
+from enum import EnumType
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -73,6 +74,8 @@ def _classes_of(file: str) -> dict[str, list[ast.AST]]:
 
 def _parameters(value: object) -> str:
     """The signature without annotations, and with `...` for each default."""
+    if isinstance(value, EnumType):  # Its signature is Python's, and differs between versions.
+        return ""
     if inspect.isclass(value) and inspect.isfunction(value.__init__):
         value = value.__init__  # Its `__new__` may take anything.
     try:

@@ -5,7 +5,7 @@ import subprocess
 import threading
 from operator import attrgetter
 from typing import Any
-from urllib.error import HTTPError
+from urllib.error import ContentTooShortError
 
 import pytest
 
@@ -28,7 +28,7 @@ class Locked(OSError):
 ERRORS = [
     (Refused(429), "status"),
     (Locked(path="a"), "errno"),
-    (HTTPError("http://lab.example", 404, "gone", None, None), "code"),  # type: ignore[arg-type]
+    (ContentTooShortError("cut off", "half"), "content"),
     (FileNotFoundError(2, "missing", "a"), "filename"),
     (UnicodeDecodeError("utf-8", b"a", 0, 1, "bad"), "reason"),
     (KeyError("a"), "args"),
