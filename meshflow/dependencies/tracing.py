@@ -70,7 +70,7 @@ def _strace(path: str) -> str:
                 return strace
         problem = f"it says: {os.fsdecode(ended.stderr).strip()[:300]}"
     raise NoTracer(
-        f"trace=True needs strace 5.6 or later, which does not work on {os.uname().nodename}: {problem}; the command "
+        f"trace=True needs strace, which does not work on {os.uname().nodename}: {problem}; the command "
         "was not started. Install strace and allow ptrace there, or declare the inputs and leave out trace"
     )
 

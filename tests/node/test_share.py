@@ -155,7 +155,15 @@ def test_options_of_a_node_go_before_its_settings() -> None:
     assert (given.memory_bytes, given.gpus, given.offers) == (1 << 30, 0, (("licence", 3), ("camera", 1)))
 
 
-@pytest.mark.parametrize(("name", "value"), [("memory", 30), ("memory", "lots"), ("gpus", 1.5), ("offers", ["cpus=2"])])
-def test_bad_settings_are_refused(name: str, value: object) -> None:
-    with pytest.raises(ConfigLoadError, match=f"'node.{name}' is .*(expected|must be|did you mean)"):
+@pytest.mark.parametrize(
+    ("name", "value", "advice"),
+    [
+        ("memory", 30, '; did you mean "30 GB"'),
+        ("memory", "lots", ", but must be a size"),
+        ("gpus", 1.5, "; expected"),
+        ("offers", ["cpus=2"], "; expected"),
+    ],
+)
+def test_bad_settings_are_refused(name: str, value: object, advice: str) -> None:
+    with pytest.raises(ConfigLoadError, match=f"'node.{name}' is .*{advice}"):
         Config().load_from_dict({"node": {name: value}})
