@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.code_task import FunctionTask
     from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
+    from meshflow.tasks.output_marks import optional, temp
     from meshflow.tasks.shell_task import ShellTask
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
@@ -99,9 +100,11 @@ __all__ = [
     "dry_run",
     "find_files",
     "local",
+    "optional",
     "progress",
     "shared_client",
     "task",
+    "temp",
     "workflow",
 ]
 
@@ -140,6 +143,7 @@ _NAMES = {
     "session.runs.results": "RunFailed",
     "tasks.code_task": "FunctionTask",
     "tasks.function_task": "TaskFunction task",
+    "tasks.output_marks": "optional temp",
     "tasks.shell_task": "ShellTask",
     "views.output": "Line",
     "views.plan": "RunPlan",

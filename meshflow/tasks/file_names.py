@@ -162,7 +162,7 @@ class FileNames:
         """
         if isinstance(names, str):
             raise UsageError(f"files are declared by a list of names, not by the text {names!r:.80}")
-        self._names = tuple(FileName(validate_key(name)) for name in names)
+        self._names = tuple(FileName(str(validate_key(name))) for name in names)
 
     def check_spelling(self, *, are_written: bool = False) -> None:
         """Raises: as `parse_name`."""

@@ -29,6 +29,7 @@ from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName, parse_name, parse_names
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
+from meshflow.tasks.output_marks import TEMP, names_marked
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
 from meshflow.tasks.step_log import Log, writing_log
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
 _NOT_FINGERPRINTED = (
-    *("_given", "_log", "_copy_inputs", "_call", "_bound"),
+    *("_given", "_log", "_copy_inputs", "_call", "_bound", "_temporary"),
     *("_earlier_written", "_earlier_read", "_earlier_logs"),
 )
 
@@ -78,6 +79,8 @@ class Step(CallableStep):
     _volume: Volume | None = None
     _log: Log | None = None
     _copy_inputs = True
+    _temporary: tuple[str, ...] = ()
+    """Those of its outputs, as they are written, that are marked with `temp`."""
     _names: tuple[bool, list[str]] | None = None
     """In the copies of `copier`: `has_declared_inputs_only` and `_key_names`."""
     _earlier_written: tuple[str, ...] = ()
@@ -152,6 +155,8 @@ class Step(CallableStep):
             self.declared_inputs = tuple(name.text for name in self._inputs)
         if "outputs" in options and (options["outputs"] or self._outputs):
             self._outputs = parse_names(options["outputs"], are_written=True)
+            if (temporary := names_marked(options["outputs"], TEMP)) or self._temporary:
+                self._temporary = temporary
         if "log" in options and (options["log"] is not None or self._log):
             self._log = None if options["log"] is None else Log(parse_name(options["log"], is_written=True))
         if not isinstance(volume := options.get("volume"), Volume | None):
