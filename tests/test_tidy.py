@@ -100,6 +100,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "yaml": ("config/config.py", "config/document.py", "volumes/file_types.py"),
     "fsspec": ("volumes/filesystems.py",),
     "h5py": ("volumes/hdf5_links.py",),
+    "openpyxl": ("config/workbooks.py", "session/runs/spreadsheets.py"),
     "paramiko": ("volumes/known_hosts.py",),
     "click": ("cli/",),
     "numpy": ("flows/plain_values.py", "volumes/file_types.py", "volumes/plain_results.py"),
