@@ -18,6 +18,7 @@ from meshflow.fingerprints.reach import Reach
 from meshflow.models import job_needs
 from meshflow.models.job_needs import PerElement
 from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
+from meshflow.system.bash_syntax import shell_for
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
@@ -65,7 +66,7 @@ class ContainerTask(CommandStep):
             name: Unique within its dag.
             image: The name for podman and docker; for apptainer also a `.sif` file. A missing image is pulled. None:
                 the image of the flow, see `FlowConfig`.
-            commands: One text for `/bin/sh` of the image, or a list of commands. In the list, a command is a text for
+            commands: One text for the shell of the image, or a list of commands. In the list, a command is a text for
                 the shell, or a list of a program and its arguments. An entry point of the image is not used.
             arg: The key in the data for the standard output of the commands, as one text without the newlines at its
                 end; None: the output is not passed on.
@@ -186,9 +187,9 @@ def _program(command: Command, workspace: str) -> Iterator[tuple[str, ...]]:
     if not isinstance(command, str):
         yield command
     elif len(text := os.fsencode(command)) <= _MAX_ARGUMENT_BYTES:
-        yield "/bin/sh", "-c", command
+        yield *shell_for(command), "-c", command
     else:
         with tempfile.NamedTemporaryFile(prefix=".meshflow-command-", dir=workspace) as script:
             script.write(text)
             script.flush()
-            yield "/bin/sh", f"./{os.path.basename(script.name)}"
+            yield *shell_for(command), f"./{os.path.basename(script.name)}"

@@ -168,6 +168,7 @@ class Dag:
                 raise UsageError(
                     f"task {names[index]!r} has always=True, and so cannot be mapped; give the whole list to one task"
                 )
+            task._warn_of_mistakes()
             is_result = task.returns_result and (index not in used or names[index] == result)
             shape = TaskSpec(
                 name="",

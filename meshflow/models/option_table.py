@@ -123,6 +123,7 @@ OPTIONS = {
     "volume": Option(_of_files, None, For.STEPS | For.WORKFLOWS),
     "copy_inputs": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "trace": Option(_flag, None, For.STEPS | For.WORKFLOWS),
+    "strict": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "remake": Option(_flag, False, For.CALLS),
     "here": Option(_flag, False, For.CALLS | For.DURABLE_CALLS),
     "pool": Option(_text, None, For.DURABLE_CALLS),

@@ -34,6 +34,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 from meshflow.errors import StopTask, WorkflowError
 from meshflow.system import linux
+from meshflow.system.bash_syntax import shell_for
 from meshflow.system.credentials import Identity
 
 GRACE_S = 2.0
@@ -85,7 +86,7 @@ class Sink(Protocol):
 
 
 def shell_text(command: str | Sequence[str]) -> str:
-    """The command for `/bin/sh`."""
+    """The command for a shell."""
     return command if isinstance(command, str) else f"exec {shlex.join(command)}"
 
 
@@ -103,7 +104,7 @@ def running(
     """Start `command`, for a `with` block. If this is left early, all its processes are ended.
 
     Args:
-        command: A text for `/bin/sh`, or a program and its arguments.
+        command: A text for the shell (`bash_syntax.py`), or a program and its arguments.
         stdin: Written to the command, then closed. None: the command reads the null device, because a task has no
             terminal, and the mesh uses the standard input of its process.
         stdout: Receives the standard output. None: the command inherits the stream of this process.
@@ -238,12 +239,14 @@ class ProcessGroup:
                     self.pid = self._process.pid
                     self._report_signal = None if words is command else partial(_report_as_shell, stderr)
             if not self.pid:
-                if len(text := shell_text(command)) < _LONG_CHARS:
-                    self._process = start(["/bin/sh", "-c", text], env=env, pass_fds=[lifeline])
+                text = shell_text(command)
+                shell = shell_for(text)
+                if len(text) < _LONG_CHARS:
+                    self._process = start([*shell, "-c", text], env=env, pass_fds=[lifeline])
                 else:
                     passed.append(script := linux.memfd_create("meshflow-command"))
                     _write_script(script, text)
-                    self._process = start(["/bin/sh", f"/dev/fd/{script}"], env=env, pass_fds=[lifeline, script])
+                    self._process = start([*shell, f"/dev/fd/{script}"], env=env, pass_fds=[lifeline, script])
                 self.pid = self._process.pid
         finally:
             for fileno in passed:

@@ -34,6 +34,15 @@ _ASSIGNMENT = re.compile(r"\w+\+?=")
 _FUNCTION = re.compile(r"(?:function[ \t]+([\w.:-]+)(?:[ \t]*\(\))?|([\w.:-]+)[ \t]*\([ \t]*\))")
 _ARITHMETIC = re.compile(r"\(\([^()]*\)\)")
 _BACKQUOTED = re.compile(r"(?:[^`\\]|\\.)*", re.DOTALL)
+_BASH_VARIABLE = (
+    r"(?:S?RANDOM|SECONDS|PIPESTATUS|BASH(?:PID|_SOURCE|_REMATCH)|FUNCNAME|E?UID|HOSTNAME|OSTYPE|EPOCH[A-Z]+)\b"
+)
+_BASH_EXPANSION = re.compile(
+    rf"\$(?:\{{?{_BASH_VARIABLE}|\{{!\w|\{{#?(?:\w+|[@*])(?:[\[/^,@]|:[^-=?+])|\(\s*<(?![<(])|\[)"
+)
+_BASH_ARITHMETIC = re.compile(rf"\*\*|\+\+|\w--|\d#|\w\[|\b{_BASH_VARIABLE}")
+_BASH_COMMAND = re.compile(r"function(?=\s)|\[\[(?=\s)|(?:for\s*)?\(\((?=.*\)\))|\w+(?:\+=|=\(|\[[^] ]*\]\+?=)")
+_BASH_OPERATORS = ("|&", ";&", ";;&", "&>", "&>>", "<<<")
 _ENDS_OF_LISTS = ("", ")", "`", "}", ";;", ";&", ";;&", "then", "elif", "else", "fi", "do", "done", "esac")
 
 
@@ -125,6 +134,14 @@ class Outline:
     functions: dict[str, Span] = field(default_factory=dict)
     substitutions: list[Span] = field(default_factory=list)
     """The commands within each `<(...)`."""
+    captures: list[Span] = field(default_factory=list)
+    """The commands within each `$(...)`, or within backquotes."""
+    before_and: list[Span] = field(default_factory=list)
+    """The commands that are followed by `&&`."""
+    is_block: bool = False
+    """Whether it has a loop, or a command that follows another one whatever that returns."""
+    of_bash: dict[str, None] = field(default_factory=dict)
+    """The pieces of its grammar that POSIX lacks."""
     documents: list[Span] = field(default_factory=list)
     """The content of each here-document."""
     comments: dict[int, int] = field(default_factory=dict)
@@ -208,6 +225,9 @@ class _Parser:
     def _fail(self) -> None:
         raise _NotUnderstood
 
+    def _note_bash(self, piece: str) -> None:
+        self._outline.of_bash[piece] = None
+
     def commands(self, *ends: str) -> str:
         """Read commands up to one of the `ends`, and return it. The empty one is the end of the text."""
         before = None
@@ -218,6 +238,7 @@ class _Parser:
             self._alternatives()
             if before is not None and "$?" in self._text[start : self._position]:
                 self._outline.tested.append(before)
+            self._outline.is_block |= before is not None
             before = Span(start, self._position)
             if self._accept(";", "&") == "&":
                 self._outline.background.append(before)
@@ -228,14 +249,16 @@ class _Parser:
 
     def _alternatives(self) -> None:
         start = self._position
-        self._pipe()
+        last = self._pipe()
         while operator := self._accept("&&", "||"):
             if operator == "||":
                 self._outline.tested.append(Span(start, self._position))
+            else:
+                self._outline.before_and.append(last)
             self._next_after_lines()
-            self._pipe()
+            last = self._pipe()
 
-    def _pipe(self) -> None:
+    def _pipe(self) -> Span:
         start, is_negated = self._position, self._accept("!")
         parts = [self._part()]
         while operator := self._accept("|", "|&"):
@@ -247,10 +270,13 @@ class _Parser:
             self._outline.pipes.append(parts)
         if is_negated:
             self._outline.tested.append(Span(start, self._position))
+        return Span(start, parts[-1].span.end)
 
     def _part(self) -> Part:
         token = self._next()
         start = self._position
+        if of_bash := _BASH_COMMAND.match(self._text, start):
+            self._note_bash(of_bash[0])
         if function := _FUNCTION.match(self._text, start):
             self._position = function.end()
             self._next_after_lines()
@@ -290,6 +316,7 @@ class _Parser:
             self._arithmetic(is_quoted=False)
             return True
         self._position += len(token)
+        self._outline.is_block |= token in ("while", "until", "for")
         match token:
             case "(" | "{":
                 self.commands(")" if token == "(" else "}")
@@ -339,6 +366,8 @@ class _Parser:
 
     def _redirection(self, operator: re.Match[str], call: Call) -> None:
         self._position = operator.end()
+        if operator[1] in _BASH_OPERATORS:
+            self._note_bash(operator[1])
         self._next()
         target = self._word()
         (self._here_documents if operator[1] in ("<<", "<<-") else call.redirections).append((operator[1], target))
@@ -348,12 +377,14 @@ class _Parser:
         pieces: list[Piece] = []
         while sign := self._text[self._position : self._position + 1]:
             if self._text.startswith(("<(", ">("), self._position):
+                self._note_bash(f"{sign}(")
                 self._position = inside = self._position + 2
                 self.commands(")")
                 if sign == "<":
                     self._note_substitution(Span(inside, self._position - 1))
                 pieces.append(Piece(Role.COMPUTED))
             elif sign == "(" and _ASSIGNMENT.fullmatch(self._text, start, self._position):
+                self._note_bash("=(")
                 self._words_before(")")
             elif sign in " \t\n;&|()<>" or (sign == "`" and self._is_in_backquotes):
                 break
@@ -364,6 +395,9 @@ class _Parser:
     def _note_substitution(self, span: Span) -> None:
         if self._text[slice(*span)].strip():
             self._outline.substitutions.append(span)
+
+    def _note_capture(self, span: Span) -> None:
+        self._outline.captures.append(span)
 
     def _pieces(self, *, is_quoted: bool) -> list[Piece]:
         """Read some letters of a word, or one character with all that it opens."""
@@ -394,14 +428,22 @@ class _Parser:
 
     def _expansion(self, *, is_quoted: bool) -> list[Piece]:
         """Read what follows a dollar sign."""
-        if variable := _VARIABLE.match(self._text, self._position - 1):
+        start = self._position
+        if of_bash := _BASH_EXPANSION.match(self._text, start - 1):
+            self._note_bash(of_bash[0])
+        elif not is_quoted and self._text.startswith("'", start):
+            self._note_bash("$'")
+        if variable := _VARIABLE.match(self._text, start - 1):
             self._position = variable.end()
             return [Piece(Role.VARIABLE, variable[1] or variable[2])]
         if self._text.startswith("((", self._position):
             self._arithmetic(is_quoted=True)
+            if of_bash := _BASH_ARITHMETIC.search(self._text, start, self._position):
+                self._note_bash(of_bash[0])
         elif self._text.startswith("(", self._position):
             self._position += 1
             self.commands(")")
+            self._note_capture(Span(start + 1, self._position - 1))
         elif self._text.startswith("{", self._position):
             self._pieces_before("}", is_quoted=is_quoted)
         else:
@@ -449,6 +491,7 @@ class _Parser:
         else:
             self._is_in_backquotes = True
             self.commands("`")
+            self._note_capture(Span(*inside.span()))
             self._is_in_backquotes = False
         self._position = min(inside.end() + 1, len(self._text))
 
@@ -467,6 +510,8 @@ class _Parser:
         if blanks[1]:
             self._outline.comments[blanks.start(1)] = blanks.end()
         found = _OPERATOR.match(self._text, self._position) or _PLAIN_WORD.match(self._text, self._position)
+        if found and found[0] in _BASH_OPERATORS:
+            self._note_bash(found[0])
         return found[0] if found else self._text[self._position : self._position + 1]
 
     def _accept(self, *tokens: str) -> str:
@@ -513,6 +558,14 @@ class _LooseParser(_Parser):
 
     def _note_substitution(self, span: Span) -> None:
         """The text must not be rewritten."""
+
+    def _note_capture(self, span: Span) -> None:
+        """The text must not be rewritten."""
+
+    def _note_bash(self, piece: str) -> None:
+        """A here-document may be in any language."""
+        if not self._outline.documents:
+            super()._note_bash(piece)
 
     def commands(self, *ends: str) -> str:
         """As for all parsers."""

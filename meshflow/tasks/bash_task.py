@@ -26,10 +26,12 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.task_parameters import TaskParameters
+from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.credentials import resolve
 from meshflow.system.output_stream import Output, last_lines
 from meshflow.system.process_group import StopSignal, running
 from meshflow.tasks.options import TaskOptions, ValueOrCallable
+from meshflow.tasks.shell_strict import Shell
 
 ProcessCallback: TypeAlias = Callable[[int, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
 LineCallback: TypeAlias = Callable[[str, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
@@ -51,7 +53,7 @@ _OPTION_TYPES: dict[str, tuple[type, ...]] = {
 
 
 class BashTask(BaseTask):
-    """Runs `command` with `/bin/sh -c`.
+    """Runs `command` with `/bin/sh -c`, or with bash if it has the syntax of bash.
 
     Each option may be a function of `(data, store)`. These functions are called once, in the order of the arguments,
     `command` last. All callbacks get the arguments `data, store, signal, context` at the end. They may raise `StopTask`
@@ -122,6 +124,8 @@ class BashTask(BaseTask):
             capture_stderr=capture_stderr,
             ok_codes=ok_codes,
         )
+        if isinstance(command, str) and bash_syntax(command):
+            self._shell = (Shell.BASH,)
         self._callback_process = callback_process
         self._callback_end = callback_end
         self._callback_stdout = callback_stdout

@@ -4,25 +4,31 @@ All values are found before the first command starts. The output of the commands
 """
 
 import logging
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, TypeAlias, Unpack
+from typing import Any, Self, TypeAlias, Unpack
 
+from meshflow.core.run import notes
 from meshflow.errors import UsageError
+from meshflow.models import job_needs, task_notes
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.protocol.resources import CPUS
+from meshflow.passwords import HIDDEN, is_secret_name
+from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
+from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate
+from meshflow.tasks.shell_strict import Shell, is_changed_by_strict, is_undecided_block
+from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate, elements_of, is_missing
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
@@ -30,8 +36,15 @@ from meshflow.tasks.variables import UnresolvedName, Variables
 
 _log = logging.getLogger(__name__)
 
+_warned: set[tuple[str, ...]] = set()
+"""The commands of which this program has warned. Many tasks may have the same."""
+
+_OPTIONS = re.compile(r"\s*--?[A-Za-z@]\S*\s+\S")
+
 Command: TypeAlias = str | tuple[str, ...]
 """A text for the shell; or a program and its arguments, which run without a shell."""
+
+_Template: TypeAlias = ShellTemplate | ArgumentsTemplate
 
 Execute: TypeAlias = Callable[[Command, Sink, Sink], int]
 """Runs a command, passes its output to the two sinks, and returns its exit code."""
@@ -46,6 +59,7 @@ class CommandStep(Step, ABC):
     """Runs commands one after the other until one fails. Derive from it, and implement `_executing`."""
 
     _job_role = "command"
+    _shell: tuple[Shell, ...] = ()
 
     def __init__(
         self,
@@ -67,6 +81,37 @@ class CommandStep(Step, ABC):
             raise UsageError(f"task {name!r} has no command")
         self._commands = [ShellTemplate(each) if isinstance(each, str) else ArgumentsTemplate(each) for each in listed]
         self._arg = arg
+        self._choose_shell()
+
+    def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
+        step = super()._changed(name, changes)
+        step._choose_shell()
+        return step
+
+    @property
+    def _sources(self) -> list[str]:
+        return [each.source for each in self._commands if isinstance(each, ShellTemplate)]
+
+    def _choose_shell(self) -> None:
+        shell = []
+        if any(map(bash_syntax, self._sources)):
+            shell.append(Shell.BASH)
+        if self._strict and any(map(is_changed_by_strict, self._sources)):
+            shell.append(Shell.STRICT)
+        if shell:
+            self._shell = tuple(shell)
+        else:
+            vars(self).pop("_shell", None)
+
+    def _warn_of_mistakes(self) -> None:
+        sources = tuple(self._sources)
+        if self._strict is None and sources not in _warned and any(map(is_undecided_block, sources)):
+            _warned.add(sources)
+            _log.warning(
+                "task %r has several commands in one text, and goes on if one of them fails; to end it there, give it "
+                "or its workflow strict=True, or begin the text with `set -e`; strict=False keeps it as it is",
+                self.name,
+            )
 
     @property
     def result_names(self) -> tuple[str, ...]:
@@ -89,7 +134,7 @@ class CommandStep(Step, ABC):
         super().check(names)
         for command in self._commands:
             for name in command.names:
-                if name not in names and name not in (*self._vars, *self._path_names, CPUS):
+                if name not in names and name not in (*self._vars, *self._path_names, *self._amounts):
                     raise self._unresolved(command, name)
 
     def receipt_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
@@ -112,13 +157,23 @@ class CommandStep(Step, ABC):
         Raises:
             UnresolvedName: a placeholder has no value.
         """
+        return [self._render(*each) for each in self._with_values(data, store, files)]
+
+    def _render(self, command: _Template, values: Mapping[str, Any]) -> Command:
+        if isinstance(command, ShellTemplate):
+            return command.render(values, is_strict=Shell.STRICT in self._shell)
+        return command.render(values)
+
+    def _with_values(
+        self, data: MultiTaskData, store: DataStoreDocument, files: StepFiles
+    ) -> list[tuple[_Template, dict[str, Any]]]:
         paths = {name: _argument(path) for name, path in files.paths.items()}
         variables = Variables(self._vars | paths, data, store)
         for name in (*self._inputs, *self._outputs):
             if name.text[0] == "$" and name.is_one_placeholder:  # Its value is a path too.
                 paths[name.placeholders[0]] = _argument(variables[name.placeholders[0]])
                 variables = Variables(self._vars | paths, data, store)
-        return [command.render(self._values(command, variables)) for command in self._commands]
+        return [(command, self._values(command, variables)) for command in self._commands]
 
     def run(
         self,
@@ -139,18 +194,21 @@ class CommandStep(Step, ABC):
         And the errors of `Step._staged`.
         """
         files = self.files(data, store)
-        commands = self.commands(data, store, files)
+        templates = self._with_values(data, store, files)
+        commands = [self._render(*each) for each in templates]
         kept_bytes = MAX_RECORDED_BYTES if self._arg is None else None
         stdout: list[str] = []
         stderr: list[str] = []
         with self._staged(data, files) as (staged, log), self._executing(staged, abort_watch(signal)) as execute:
-            for command in commands:
+            for command, (template, values) in zip(commands, templates, strict=True):
+                self._note_doubts(template, values)
                 outputs = RecordedOutput(1, kept_bytes, log), RecordedOutput(2, copy=log)
                 code = execute(command, *outputs)
                 stdout.append(outputs[0].text)
                 stderr.append(outputs[1].text)
                 if code:
-                    raise StepFailed(self.name, StepResult(code, tuple(stdout), tuple(stderr)))
+                    shown = template.shown(values | dict.fromkeys(filter(is_secret_name, values), HIDDEN))
+                    raise StepFailed(self.name, StepResult(code, tuple(stdout), tuple(stderr)), command=shown)
         if self._arg is not None:
             data[self._arg] = "".join(stdout).rstrip("\n")
         return Action(data)
@@ -160,15 +218,33 @@ class CommandStep(Step, ABC):
         """The function that runs the commands of one attempt. `staged` is the folder with its files, None if it has
         none; `stop` is as `ProcessGroup.wait` takes it."""
 
-    def _values(self, command: ShellTemplate | ArgumentsTemplate, variables: Variables) -> dict[str, Any]:
+    def _note_doubts(self, command: _Template, values: Mapping[str, Any]) -> None:
+        for name, quote in command.places:
+            for value in elements_of(values.get(name, ())):
+                detail = f"${name} of task {self.name.partition('[')[0]!r}"
+                if is_missing(value):
+                    task_notes.pending[notes.MISSING_VALUE.note(detail)] = None
+                elif not quote and isinstance(value, str) and _OPTIONS.match(value):
+                    task_notes.pending[notes.ONE_ARGUMENT.note(detail)] = None
+
+    @property
+    def _amounts(self) -> dict[str, int]:
+        """The values of `$cpus` and `$memory`, unless others have these names. A task without `cpus` has one slot."""
+        declared = amounts_of(self.job_needs)
+        if MEMORY not in declared and MEMORY not in self.job_need_functions:
+            return {CPUS: 1}
+        memory_bytes = amounts_of(job_needs.granted).get(MEMORY) or declared.get(MEMORY, 0)
+        return {CPUS: 1, MEMORY: max(1, memory_bytes >> 20)}
+
+    def _values(self, command: _Template, variables: Variables) -> dict[str, Any]:
         values = {}
         for name in command.names:
             try:
                 values[name] = variables[name]
             except KeyError:
-                if name != CPUS:
+                if name not in self._amounts:
                     raise self._unresolved(command, name) from None
-                values[name] = 1  # A task without `cpus` has one slot.
+                values[name] = self._amounts[name]
         if str(values.get(CPUS, 1)) != "1" and CPUS not in self._vars:
             _log.warning(
                 "$cpus in task %r is %.20s, from a value of this name, but the task has one slot; give it "
@@ -177,10 +253,11 @@ class CommandStep(Step, ABC):
             )
         return values
 
-    def _unresolved(self, command: ShellTemplate | ArgumentsTemplate, name: str) -> UnresolvedName:
+    def _unresolved(self, command: _Template, name: str) -> UnresolvedName:
+        option = 'give the task memory="4 GB" or the like, or ' if name == MEMORY else ""
         return UnresolvedName(
             f"command {command.text!r} of task {self.name!r} has the placeholder {name!r}, for which neither the "
-            f"executor nor the run has a value; write $${name} if it is a variable of the shell"
+            f"executor nor the run has a value; {option}write $${name} if it is a variable of the shell"
         )
 
 

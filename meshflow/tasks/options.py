@@ -52,6 +52,7 @@ class StepOptions(TaskOptions, total=False):
     volume: Volume | None
     copy_inputs: bool
     trace: bool
+    strict: bool
 
 
 class ChangedOptions(StepOptions, total=False):

@@ -33,7 +33,7 @@ from meshflow.system.shell_syntax import (
     outline,
 )
 
-_QUERY_PROGRAMS = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
+QUERY_PROGRAMS = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
 """Programs for which the code 1 is an answer: nothing was found, or the files differ."""
 
 _SHELLS = ("sh", "bash", "dash", "ash")
@@ -71,10 +71,12 @@ _meshflow_judge() {
     fi;
     return "$_code";
 };
-trap '_code=$?; exit $((_code && _code != 151 ? _code : 1))' URG;
 """
 """The judge gets `end` or `go`, and the names of the parts, with `+` before those that answer. All is put on the first
-line, so that the shell's messages have the right line numbers. 151 is the code of a `wait` that SIGURG interrupts."""
+line, so that the shell's messages have the right line numbers."""
+
+END_ON_SIGNAL = "trap '_code=$?; exit $((_code && _code != 151 ? _code : 1))' URG;"
+"""151 is the code of a `wait` that SIGURG interrupts."""
 
 
 def may_have_pipes(text: str) -> bool:
@@ -90,19 +92,18 @@ def guard_pipes(text: str, values: Values = ()) -> str:
     if len(free) < 2:
         return text
     ends = [end for span in outline(text).substitutions for end in zip(span, (" ( ", " ) | cat"), strict=True)]
-    text = _apply_edits(text, [(Span(at, at), new) for at, new in ends])
+    text = apply_edits(text, [(Span(at, at), new) for at, new in ends])
     found, (reports, output) = outline(text), free[:2]
-    starts = [(_program(call.words[0], values), call.words[0].span) for call in found.calls if call.words]
-    tested = _tested_spans(found, starts)
+    tested = tested_spans(found, values)
     # A signal to `$!` must reach the program, and a program that is killed on purpose has not failed.
-    exempt = found.background if any("kill" in program for program, _ in starts) else []
-    pipes = [pipe for pipe in found.pipes if not _is_within(pipe[0].span, exempt)]
+    exempt = found.background if any("kill" in program for program, _ in _starts(found, values)) else []
+    pipes = [pipe for pipe in found.pipes if not is_within(pipe[0].span, exempt)]
     edits = [*_nested_edits(text, found, values)]
     for pipe in pipes:
         names = [_name(text, part, values) for part in pipe]
-        edits += _edits(pipe, names, reports, output, "go" if _is_within(pipe[0].span, tested) else "end")
+        edits += _edits(pipe, names, reports, output, "go" if is_within(pipe[0].span, tested) else "end")
     functions = " ".join(_FUNCTIONS.split()).replace("REPORTS", reports).replace("OUTPUT", output)
-    return f"{functions} {_apply_edits(text, edits)}" if pipes else _apply_edits(text, edits)
+    return f"{functions} {END_ON_SIGNAL} {apply_edits(text, edits)}" if pipes else apply_edits(text, edits)
 
 
 def guard_arguments(words: Sequence[str]) -> tuple[str, ...]:
@@ -130,15 +131,20 @@ def _nested_edits(text: str, found: Outline, values: Values) -> Iterator[tuple[S
             yield span, shlex.quote(guard_pipes(words[2][1:-1], values[text.count(HOLE, 0, span.start) :]))
 
 
-def _tested_spans(found: Outline, starts: Sequence[tuple[str, Span]]) -> list[Span]:
+def _starts(found: Outline, values: Values) -> list[tuple[str, Span]]:
+    return [(_program(call.words[0], values), call.words[0].span) for call in found.calls if call.words]
+
+
+def tested_spans(found: Outline, values: Values) -> list[Span]:
     """The pieces whose exit codes the text looks at, with the functions that are called there."""
-    tested, functions = [*found.tested], dict(found.functions)
-    while called := {name for name, span in starts if name in functions and _is_within(span, tested)}:
+    tested, functions, starts = [*found.tested], dict(found.functions), _starts(found, values)
+    while called := {name for name, span in starts if name in functions and is_within(span, tested)}:
         tested += map(functions.pop, called)
     return tested
 
 
-def _is_within(piece: Span, spans: Iterable[Span]) -> bool:
+def is_within(piece: Span, spans: Iterable[Span]) -> bool:
+    """Whether the piece begins in one of the spans."""
     return any(span.start <= piece.start < span.end for span in spans)
 
 
@@ -173,11 +179,12 @@ def _name(text: str, part: Part, values: Values) -> str:
         assigned = re.findall(rf"\b{re.escape(last.text)}=('[^']*'|[^\s;]*)", text)
         program = assigned[0].rpartition("/")[2] if len(assigned) == 1 else last.text
     name = re.sub(r"[^\w.-]", "", program, flags=re.ASCII)
-    is_query = _QUERY_PROGRAMS.fullmatch(name) or (name == "ls" and "2>" in text[slice(*part.span)])
+    is_query = QUERY_PROGRAMS.fullmatch(name) or (name == "ls" and "2>" in text[slice(*part.span)])
     return f"+{name}" if is_query else name or "-"
 
 
-def _apply_edits(text: str, edits: Iterable[tuple[Span, str]]) -> str:
+def apply_edits(text: str, edits: Iterable[tuple[Span, str]]) -> str:
+    """The text with new pieces in these places."""
     pieces, at = [], 0
     for (start, end), new in sorted(edits, key=lambda edit: edit[0]):
         pieces += [text[at:start], new]

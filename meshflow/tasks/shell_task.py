@@ -66,7 +66,7 @@ class ShellTask(CommandStep):
 
         Args:
             name: Unique within its dag.
-            commands: One text for `/bin/sh`, or a list of commands. In the list, a command is a text for the shell, or
+            commands: One text for the shell, or a list of commands. In the list, a command is a text for the shell, or
                 a list of a program and its arguments, which runs without a shell.
             arg: The key in the data for the standard output of the commands, as one text without the newlines at its
                 end; None: the output is not passed on.

@@ -2,12 +2,13 @@
 
 No special character of a value becomes part of the command. A value is assigned to a shell variable before the command,
 and the placeholder becomes this variable, with the right quotes for its position. So no value can start a command,
-whatever it contains. `$$` is a dollar sign for the shell: `$$HOME`, `$$(date)`.
+whatever it contains. `$$` is a dollar sign for the shell: `$$HOME`, `$$(date)`. `${*name}` is the words of a value.
 
 `system/shell_syntax.py` tells the quotes. Placeholders in a here-document are refused, because they cannot be quoted
 correctly there.
 """
 
+import math
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
@@ -15,10 +16,12 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
+from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.shell_syntax import HOLE, Role, ShellText, Values, Word, expand, outline
 from meshflow.tasks.pipes import guard_arguments, guard_pipes, may_have_pipes
+from meshflow.tasks.shell_strict import guard_strictly
 
-_DOLLAR = re.compile(r"\$(?:(?P<escaped>\$)|(?P<named>[A-Za-z_]\w*)|\{(?P<braced>[A-Za-z_]\w*)\})", re.ASCII)
+_DOLLAR = re.compile(r"\$(?:(?P<escaped>\$)|(?P<named>[A-Za-z_]\w*)|\{(?P<braced>\*?[A-Za-z_]\w*)\})", re.ASCII)
 _SIGN = re.compile(f"{_DOLLAR.pattern}|.", re.ASCII | re.DOTALL)
 """What becomes one character for the shell."""
 _UNIT = re.compile(r"\\.|\$\(\(?|.", re.DOTALL)
@@ -41,8 +44,21 @@ class Place(NamedTuple):
     """The place of a value in the text."""
 
     name: str
+    """With `*` before it, if it stands for the words of the value."""
     quote: str
     """The surrounding quotes: single, double (arithmetic is treated in the same way), or none."""
+
+    def value(self, values: Mapping[str, Any]) -> Any:
+        """Raises:
+        UsageError: a value that is divided into words has a quote that is not closed.
+        """
+        value = values[self.name.lstrip("*")]
+        if self.name[0] != "*":
+            return value
+        try:
+            return [word for each in elements_of(value) if not is_missing(each) for word in shlex.split(str(each))]
+        except ValueError as problem:
+            raise UsageError(f"the value for ${{{self.name}}} cannot be divided into words: {problem}") from None
 
 
 class ShellTemplate:
@@ -54,15 +70,34 @@ class ShellTemplate:
         """
         self.text = text
         self._parts = _form(text).parts
-        self.names = tuple(dict.fromkeys(place.name for place in _form(text).places))
+        self.names = tuple(dict.fromkeys(place.name.lstrip("*") for place in self.places))
 
-    def render(self, values: Mapping[str, Any]) -> ShellText:
+    @property
+    def places(self) -> list[Place]:
+        """Those of its values."""
+        return _form(self.text).places
+
+    @property
+    def source(self) -> str:
+        """The text for the shell, with a hole for each of the places."""
+        return _form(self.text).source
+
+    def shown(self, values: Mapping[str, Any]) -> str:
+        """The command with these values, for people."""
+        text, *rest = self.source.split(HOLE)
+        for place, after in zip(self.places, rest, strict=True):
+            texts = _texts(place.value(values), place.quote)
+            text += (texts[0] if place.quote else shlex.join(texts)) + after
+        return text
+
+    def render(self, values: Mapping[str, Any], *, is_strict: bool = False) -> ShellText:
         """The text for the shell, whose pipes are guarded. A list becomes several arguments; within quotes, it becomes
         one text with blanks."""
         form = _form(self.text)
-        texts = [_texts(values[place.name], place.quote) for place in form.places]
+        texts = [_texts(place.value(values), place.quote) for place in form.places]
         words = [argument.text for word in form.words for argument in expand(word, texts, {})]
-        return ShellText.of(_filled(guard_pipes(form.source, texts), form.places, texts), form.source, texts, words)
+        guard = guard_strictly if is_strict else guard_pipes
+        return ShellText.of(_filled(guard(form.source, texts), form.places, texts), form.source, texts, words)
 
 
 class ArgumentsTemplate:
@@ -76,20 +111,38 @@ class ArgumentsTemplate:
             raise UsageError(f"command {words!r:.200} must be a program and its arguments, all of them texts")
         self.text = shlex.join(words)
         self._words = [tuple(_plain_parts(word)) for word in words]
-        places = [part for word in self._words for part in word if isinstance(part, Place)]
-        self.names = tuple(dict.fromkeys(place.name for place in places))
+        self.names = tuple(dict.fromkeys(place.name.lstrip("*") for place in self.places))
+
+    @property
+    def places(self) -> list[Place]:
+        """Those of its values."""
+        return [part for word in self._words for part in word if isinstance(part, Place)]
+
+    def shown(self, values: Mapping[str, Any]) -> str:
+        """The command with these values, for people."""
+        return shlex.join(getattr(word, "source", word) for word in self.render(values))
 
     def render(self, values: Mapping[str, Any]) -> tuple[str, ...]:
         """The program and its arguments. A word that consists only of a placeholder for a list becomes several
         arguments. If the program is a shell, the pipes in its text are guarded."""
         words: list[str] = []
         for parts in self._words:
-            filled = [values[part.name] if isinstance(part, Place) else part for part in parts]
+            filled = [part.value(values) if isinstance(part, Place) else part for part in parts]
             if len(filled) == 1 and isinstance(filled[0], list | tuple):
                 words += map(str, filled[0])
             else:
                 words.append("".join(map(_join, filled)))
         return guard_arguments(words)
+
+
+def elements_of(value: object) -> Sequence[object]:
+    """Those of a list; or the value alone."""
+    return value if isinstance(value, list | tuple) else [value]
+
+
+def is_missing(value: object) -> bool:
+    """Whether it stands for an empty cell."""
+    return value is None or (isinstance(value, float) and math.isnan(value)) or type(value).__name__ == "NAType"
 
 
 class _Form(NamedTuple):
@@ -141,7 +194,7 @@ def _shell_parts(text: str) -> Iterator[str | Place]:
 def _simple_words(source: str) -> list[Word]:
     """The words of a text that only starts one program, whose name is written out; otherwise none."""
     calls = outline(source).calls
-    words = calls[0].words if len(calls) == 1 and not may_have_pipes(source) else []
+    words = calls[0].words if len(calls) == 1 and not may_have_pipes(source) and not bash_syntax(source) else []
     if not words or source[words[0].span.start : words[-1].span.end] != source.strip(" \n"):
         return []
     if not _PLAIN.fullmatch(program := source[slice(*words[0].span)]) or _BUILTINS.fullmatch(program):
@@ -153,7 +206,7 @@ def _simple_words(source: str) -> list[Word]:
 
 
 def _texts(value: object, quote: str) -> list[str]:
-    return [*map(str, value)] if isinstance(value, list | tuple) and not quote else [_join(value)]
+    return [_join(value)] if quote else [*map(str, elements_of(value))]
 
 
 def _filled(source: str, places: Sequence[Place], values: Values) -> str:
@@ -166,7 +219,9 @@ def _filled(source: str, places: Sequence[Place], values: Values) -> str:
 
     command, *rest = source.split(HOLE)
     for place, texts, after in zip(places, values, rest, strict=True):
-        if not place.quote:
+        if not place.quote and _is_in_range(command, texts, after):
+            command += texts[0]
+        elif not place.quote:
             is_long = len(texts) > _MANY_VALUES
             command += " ".join(f'"{each if is_long and _PLAIN.fullmatch(each) else variable(each)}"' for each in texts)
         elif place.quote == "'":
@@ -177,9 +232,15 @@ def _filled(source: str, places: Sequence[Place], values: Values) -> str:
     return "".join(assignments) + command
 
 
+def _is_in_range(before: str, texts: Sequence[str], after: str) -> bool:
+    """Whether it is a number as in `{1..$n}`, where bash takes no variable."""
+    is_bound = (before.endswith("{") and after.startswith("..")) or (before.endswith("..") and after.startswith("}"))
+    return is_bound and len(texts) == 1 and texts[0].isdecimal()
+
+
 def _join(value: object) -> str:
     """The text of a value that is only a part of an argument."""
-    return " ".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+    return " ".join(map(str, elements_of(value)))
 
 
 def _plain_parts(text: str) -> Iterator[str | Place]:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
 _NOT_FINGERPRINTED = (
-    *("_given", "_log", "_copy_inputs", "_call", "_bound", "_temporary"),
+    *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary"),
     *("_earlier_written", "_earlier_read", "_earlier_logs"),
 )
 
@@ -79,6 +79,7 @@ class Step(CallableStep):
     _volume: Volume | None = None
     _log: Log | None = None
     _copy_inputs = True
+    _strict: bool | None = None
     _temporary: tuple[str, ...] = ()
     """Those of its outputs, as they are written, that are marked with `temp`."""
     _names: tuple[bool, list[str]] | None = None
@@ -108,6 +109,7 @@ class Step(CallableStep):
         volume: Volume | None = None,
         copy_inputs: bool | None = None,
         trace: bool | None = None,
+        strict: bool | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """Describe the step.
@@ -127,6 +129,7 @@ class Step(CallableStep):
             copy_inputs: False: inputs on a folder volume are links, and the step must not change them.
             trace: Run its programs under `strace`, so that its result depends on all that they open and start. None: as
                 the workflow or the submission says.
+            strict: A text for the shell ends at its first failed line. None: as the workflow says; else it goes on.
             **options: The options of `BaseTask`.
 
         Raises:
@@ -137,7 +140,7 @@ class Step(CallableStep):
         self._executor = None if executor is None else self._validate_executor(executor)
         self._own_env: dict[str, str] = {}
         files = {"inputs": inputs, "outputs": outputs, "log": log, "volume": volume, "copy_inputs": copy_inputs}
-        self._set_own_options({"env": env or None, "trace": trace, **files, **named})
+        self._set_own_options({"env": env or None, "trace": trace, "strict": strict, **files, **named})
 
     def _set_task_options(self, name: str, options: TaskOptions) -> None:
         super().__init__(name, **options)

@@ -96,7 +96,7 @@ def test_an_unknown_command_and_a_signal_have_the_codes_of_the_shell(run: Run) -
         with pytest.raises(StepFailed) as failure:
             run(ShellTask("task", command))
         assert failure.value.code == code
-    assert str(failure.value) == "task 'task' ended with code -9 (Killed)"
+    assert str(failure.value) == "task 'task' ended with code -9 (Killed)\n(command: kill -9 $$)"
 
 
 @pytest.mark.slow

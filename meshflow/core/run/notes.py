@@ -35,8 +35,15 @@ UNDECLARED = Topic(
     "traced commands have read undeclared files, such as ", "without trace, only inputs are sure to count"
 )
 UNTRACED = Topic("some results cannot be kept, because ", "give such tasks trace=False, and declare their inputs")
+ONE_ARGUMENT = Topic(
+    "several options have reached a program as one argument, from ",
+    'write ${*name} to pass the words of a value, or "$name" if one argument is meant',
+)
+MISSING_VALUE = Topic(
+    "None or NaN has reached a command as a word, from ", "give it a value, or write ${*name} to leave it out"
+)
 
-_TOPICS = (FOLDER, VERSIONS, UNDECLARED, UNTRACED)
+_TOPICS = (ONE_ARGUMENT, MISSING_VALUE, FOLDER, VERSIONS, UNDECLARED, UNTRACED)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 
 

@@ -38,6 +38,7 @@ from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter import misfit
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
+from meshflow.models import task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
@@ -364,6 +365,8 @@ class TaskRunner:
         if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
             outcome = self._folder_check.apply(outcome, bundle.folder, workflow_of(job.attempt.run), ask)
+        if task_notes.pending:
+            outcome = replace(outcome, reason=outcome.reason + task_notes.take())
         ended_at = time.time()
         took_s = ended_at - started_at
         if took_s > BUSY_S:
