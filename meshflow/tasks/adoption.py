@@ -62,7 +62,7 @@ def linked_dependencies(storage: Storage, inputs: Iterable[str]) -> list[Depende
     for key in inputs if storage.folder is not None else ():
         with suppress(OSError):
             found += hdf5_links.dependencies_of(
-                [f"{storage.folder}/{key}"] if key.endswith(hdf5_links.SUFFIXES) else []
+                [os.path.join(f"{storage.folder}/", key)] if key.endswith(hdf5_links.SUFFIXES) else []
             )
     return found
 

@@ -1,5 +1,6 @@
 """`find_files`: the task that turns the files of a volume into rows."""
 
+import os
 from collections.abc import Sequence
 from typing import Any, Unpack
 
@@ -10,12 +11,12 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle
-from meshflow.tasks.file_names import parse_name
+from meshflow.tasks.file_names import anchored, parse_name
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_rows import Rows, join_rows
-from meshflow.volumes.keys import validate_key
 from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import locate
 from meshflow.volumes.volume import Volume
 
 _NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs")
@@ -44,6 +45,9 @@ class FileFinder(Step):
     def _searched(self) -> list[Pattern]:
         return [Pattern(self._pattern)]
 
+    def _anchor_names(self) -> None:
+        self._pattern = anchored(self._pattern, self._volume)
+
     def _static_patterns(self, values: Any) -> list[Pattern]:
         return self._searched
 
@@ -60,7 +64,7 @@ class FileFinder(Step):
         """
         from meshflow.volumes.storage import MissingFile  # Submissions do not need it.
 
-        pattern, search = Pattern(self._pattern), self._search(data)
+        pattern, search = Pattern(locate(self._pattern, self._volume)), self._search(data)
         rows = [found.groupdict() for key in search.find(pattern) if (found := pattern.match(key))]
         search.warn_of_broken_links(pattern)
         if not rows and not self._allow_empty:
@@ -86,7 +90,7 @@ class FileFinder(Step):
 
 
 def find_files(
-    pattern: str,
+    pattern: str | os.PathLike[str],
     /,
     *earlier: Handle[Any],
     after: Handle[Any] | Sequence[Handle[Any]] | None = None,
@@ -100,8 +104,8 @@ def find_files(
     `find_files("raw/$sample.csv")` gives `[{"sample": "a"}, {"sample": "b"}]`. Its result is never cached.
 
     Args:
-        pattern: A path on the volume. `$name` and `*` stand for a part of a name. With a slash at the end, it finds
-            folders.
+        pattern: A path, absolute or from the top of the volume. `$name` and `*` stand for a part of a name. With a
+            slash at the end, it finds folders.
         earlier: Tasks that must end first, such as the step that writes the files.
         after: The same, spelt as for other tasks.
         volume: None: that of the workflow.
@@ -112,8 +116,9 @@ def find_files(
     Raises:
         UsageError: the pattern is invalid or has no placeholder, or there is no volume.
     """
-    parsed = Pattern(validate_key(pattern))
-    parse_name(pattern.removesuffix("/"))  # Here, a star may stand in the name of a folder.
+    pattern = os.fspath(pattern) if isinstance(pattern, os.PathLike) else pattern
+    parse_name(pattern.removesuffix("/") if isinstance(pattern, str) else pattern)  # A folder may have a star here.
+    parsed = Pattern(pattern)
     if not any(parsed.wildcards):
         raise UsageError(
             f"find_files({pattern!r}) has no placeholder, so its rows would be empty; name the part that differs, as "

@@ -4,19 +4,28 @@ Braces, and stars that can be no wildcards, are mostly the spellings of other sy
 lists of a step that stands in a schema: version 0.1.0 takes these names as they are.
 """
 
+import os
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
 from functools import lru_cache
 from string import Template
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 
 from meshflow.errors import UsageError
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, is_tree, misspelling, validate_key
+from meshflow.volumes.keys import ALL, BadKey, is_outside, is_plain, is_tree, misspelling, validate_key
 from meshflow.volumes.patterns import Pattern, escape
+from meshflow.volumes.places import locate
+from meshflow.volumes.volume import Volume
 
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+
+
+class EmptyValue(BadKey):
+    """A value that is the whole name of a file or a folder is empty."""
 
 
 class Values(Protocol):
@@ -80,19 +89,31 @@ class FileName:
         """The name with its values filled in. Raises the exceptions of `values`."""
         return self._template.substitute(self.values(task, variables))
 
-    def files(self, values: Mapping[str, Any]) -> list[str | FileRef]:
+    def refuse_empty(self, task: str, values: Mapping[str, Any]) -> None:
+        """Raises:
+        EmptyValue: with these values, it would lack a part, and name another place.
+        """
+        for name, value in values.items():
+            listed = value if isinstance(value, list | tuple) else [value]
+            is_empty = any(isinstance(each, str) and not each for each in listed)
+            if is_empty and {f"${name}", f"${{{name}}}"} & {*self.text.split("/")}:
+                raise EmptyValue(f"file {self.text!r} of task {task!r} has no name, because {name!r} is empty")
+
+    def files(
+        self, values: Mapping[str, Any], volume: Volume | None = None, *, is_written: bool = False
+    ) -> list[str | FileRef]:
         """The files for all its values: one, or one for each element of the lists among them.
 
         Raises:
             UsageError: the lists have different lengths, or a result is no valid file name.
         """
         if {*map(type, values.values())} <= {str, int}:
-            return [validate_key(_parsed(self.text)[1].format_map(values))]
+            return [locate(_parsed(self.text)[1].format_map(values), volume, is_written=is_written)]
         found: dict[str, str | FileRef] = {}
         for each in self._each(values):
             ref = next((one for one in each.values() if isinstance(one, FileRef) and self.is_one_placeholder), None)
-            key = self._template.substitute(each)
-            found[key] = ref or validate_key(key)
+            file = ref or locate(self._template.substitute(each), volume, is_written=is_written)
+            found[str(file)] = file
         return list(found.values())
 
     def patterns(self, values: Mapping[str, Any]) -> list[str]:
@@ -145,9 +166,26 @@ def parse_name(text: str, *, is_written: bool = False) -> FileName:
     Raises:
         UsageError: it is invalid, or spelt as in other systems.
     """
-    if problem := misspelling(validate_key(text), is_written=is_written):
+    if problem := misspelling(text := _text_of(text), is_written=is_written):
         raise UsageError(problem)
     return FileName(text)
+
+
+def _text_of(name: object) -> str:
+    text = os.fspath(name) if isinstance(name, os.PathLike) else name
+    if isinstance(text, str) and text and "\0" not in text and not is_plain(text):
+        return str(text)  # Only the volume tells what it means.
+    return str(validate_key(text))
+
+
+def anchored(text: str, volume: Volume | None) -> str:
+    """A name or pattern as a key, if it is known to lie in the volume. Otherwise it stays for the node to look at."""
+    if is_plain(text) or "$" in text.rpartition("..")[0]:
+        return text
+    with suppress(BadKey):
+        if not is_outside(key := locate(text, volume)):
+            return key
+    return text
 
 
 class FileNames:
@@ -160,9 +198,20 @@ class FileNames:
         """Raises:
         UsageError: a name is invalid.
         """
-        if isinstance(names, str):
+        if isinstance(names, str | os.PathLike):
             raise UsageError(f"files are declared by a list of names, not by the text {names!r:.80}")
-        self._names = tuple(FileName(str(validate_key(name))) for name in names)
+        self._names = tuple(FileName(_text_of(name)) for name in names)
+
+    @property
+    def are_plain(self) -> bool:
+        """Whether all are spelt as keys."""
+        return all(is_plain(each.text) for each in self._names)
+
+    def anchored(self, volume: Volume | None) -> Self:
+        """A copy in which each name is `anchored`."""
+        names = copy(self)
+        names._names = tuple(FileName(anchored(each.text, volume)) for each in self._names)
+        return names
 
     def check_spelling(self, *, are_written: bool = False) -> None:
         """Raises: as `parse_name`."""

@@ -93,7 +93,7 @@ class FunctionStep(Step):
         given = self._by_parameter(self._bound.arguments, self._bound.keywords)
         bound = signature_of(self._function).bind_partial()
         for name, parameter in bound.signature.parameters.items():
-            if name in given:
+            if name in given and name not in files.respelt:
                 bound.arguments[name] = given[name]
             elif name in files.paths or (name in self.value_names and parameter.default is parameter.empty):
                 bound.arguments[name] = variables[name]

@@ -8,7 +8,7 @@ A step that declares files works in a new folder with its inputs, from which its
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from pathlib import Path
 from types import MappingProxyType
@@ -27,11 +27,11 @@ from meshflow.models.wiring import Cell, Handle, ValueOf, current_wiring
 from meshflow.moved import former_names
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
-from meshflow.tasks.file_names import FileName, parse_name, parse_names
+from meshflow.tasks.file_names import EmptyValue, FileName, anchored, parse_name, parse_names
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
 from meshflow.tasks.output_marks import TEMP, names_marked
 from meshflow.tasks.step_call import CallableStep
-from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
+from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
 from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.step_rows import check_rows
 from meshflow.tasks.variables import Variables
@@ -76,7 +76,6 @@ class Step(CallableStep):
     _takes_values: ClassVar[bool] = True
     """Whether it takes values by name, and passes on a row. A function takes and returns anything."""
 
-    _volume: Volume | None = None
     _log: Log | None = None
     _copy_inputs = True
     _strict: bool | None = None
@@ -228,7 +227,20 @@ class Step(CallableStep):
         values = dict(keywords)
         after = None if self._takes_after else values.pop("after", None)
         step = self._with_defaults(wiring.defaults)
+        step._anchor_names()
         return add_step(wiring, step, arguments, values, after, is_mapped=is_mapped)
+
+    def _anchor_names(self) -> None:
+        """Spell the names of its files in the volume as keys, so that they can be compared with those of others."""
+        if not self._inputs.are_plain:
+            self._inputs = self._inputs.anchored(self._volume)
+            self.declared_inputs = tuple(name.text for name in self._inputs)
+        if not self._outputs.are_plain:
+            self._outputs = self._outputs.anchored(self._volume)
+            if self._temporary:
+                self._temporary = tuple(anchored(text, self._volume) for text in self._temporary)
+        if self._log:
+            self._log = Log(FileName(anchored(self._log.name.text, self._volume)))
 
     @property
     def _takes_after(self) -> bool:
@@ -258,6 +270,8 @@ class Step(CallableStep):
         unused = (*_NOT_IN_RECEIPTS, *(("_arguments", "_keywords") if self.has_declared_inputs_only else ()))
         parts = {name: value for name, value in self.made_of().items() if name not in unused}
         files = {"_inputs": parts.pop("_inputs", None), "_outputs": parts.pop("_outputs", None)}
+        if not self._inputs.are_plain:  # They are among the `receipt_values`.
+            files["_inputs"] = None
         return self.label_parts(parts) | {"the declaration of its files": files, "its kind": type(self)}
 
     def label_parts(self, content: Mapping[str, Any]) -> dict[str, object]:
@@ -294,11 +308,13 @@ class Step(CallableStep):
         known = {name: value for name, value in arguments.items() if name not in given}  # Results take precedence.
 
         def files(step: Step) -> DeclaredFiles:
+            step._anchor_names()
             constants = {name: value for name, value in step._keywords.items() if isinstance(value, str | int | float)}
             values = (
                 ({} if step._arguments else {**known, **step._workflow_values}) | constants | step._vars
             )  # A row may have any name.
             inputs, outputs = step._inputs.static_keys(values, step.implied_inputs), step._outputs.static_keys(values)
+            inputs, outputs = ([anchored(key, step._volume) for key in keys] for keys in (inputs, outputs))
             outputs += [name.text for name in step._outputs if name.has_star]
             may_wait = step._callback_init is not None or step._callback_finally is not None
             return DeclaredFiles(step.name, step._volume, inputs, outputs, may_wait, step._static_patterns(values))
@@ -320,7 +336,7 @@ class Step(CallableStep):
         return [key for key in self._outputs.static_keys(known) if "${" not in key and not is_tree(key)]
 
     def _static_patterns(self, values: Mapping[str, Any]) -> list[Pattern]:
-        found = self._inputs.static_patterns(values)
+        found = [Pattern(anchored(each.text, self._volume)) for each in self._inputs.static_patterns(values)]
         if self._call is None and self._volume is not None and not self._inputs.labels:
             top = self._volume.url.removeprefix("file://")
             return [each for each in found if not Path(top, "*".join(each.literals)).is_file()]
@@ -386,18 +402,37 @@ class Step(CallableStep):
         bound = self._bound
         if bound is not None and bound.files is not None and not self._has_callbacks:
             return bound.files
-        may_be_empty = bound is not None and bound.rows.merges_nothing
-        fixed = self._vars
-        variables = Variables(fixed, data, store)
-        search = self._search(data) if self._inputs.has_star else None
-        inputs, input_paths = render_files(self.name, self._inputs, variables, search, may_be_empty=may_be_empty)
-        variables = Variables({**input_paths, **fixed}, data, store)
-        outputs, output_paths = render_files(self.name, self._outputs, variables)
-        log = None if self._log is None else render_log(self.name, self._log.name, variables)
-        files = StepFiles(inputs, outputs, input_paths, output_paths, log)
+        try:
+            files = self._render_files(data, store)
+        except EmptyValue as problem:
+            row = f" in the row {bound.rows.row!r:.300}" if bound is not None and bound.rows.row else ""
+            raise EmptyValue(f"{problem}{row}") from None
         if bound is not None:
             bound.files = files
         return files
+
+    def _render_files(self, data: MultiTaskData, store: DataStoreDocument) -> StepFiles:
+        may_be_empty = self._bound is not None and self._bound.rows.merges_nothing
+        task, fixed, volume = self.name, self._vars, self._volume
+        variables = Variables(fixed, data, store)
+        search = self._search(data) if self._inputs.has_star else None
+        inputs, input_paths = render_files(task, self._inputs, variables, volume, search, may_be_empty=may_be_empty)
+        respelt = respelt_values(self._inputs, variables, volume)
+        variables = Variables({**input_paths, **fixed}, data, store)
+        outputs, output_paths = render_files(task, self._outputs, variables, volume, are_written=True)
+        respelt |= respelt_values(self._outputs, variables, volume)
+        log = None if self._log is None else render_log(task, self._log.name, variables, volume)
+        return StepFiles(inputs, outputs, staged_paths(input_paths, volume), output_paths, log, respelt)
+
+    def _opened_input(self, data: MultiTaskData, file: str | FileRef) -> AbstractContextManager[BinaryIO]:
+        """Open one of `files().inputs` for reading. This needs no working folder, and writes nothing to a volume.
+
+        Raises: as `Staging.folder`.
+        """
+        from meshflow.volumes.staging import Staging  # Few steps need these.
+        from meshflow.volumes.storage import Access
+
+        return Staging(self.name, self._volume, data, access=Access.READ).opened(file)
 
     def _search(self, data: MultiTaskData) -> FileSearch:
         bound = self._bound
@@ -557,6 +592,8 @@ class Step(CallableStep):
         values = {value_label(name): value for name, value in self.key_values(data, store).items()}
         if not self.has_declared_inputs_only:
             values["its data"] = self.name, user_values(data), self._bound and self._bound.rows.row
+        if not self._inputs.are_plain:
+            values["the declaration of its inputs"] = self._inputs.labels, self.declared_inputs
         return {"its environment": self._env, **values, **self._input_order(data, store)}
 
     def own_result(self, load: Callable[[], MultiTaskData]) -> tuple[dict[Any, object], dict[str, tuple[FileRef, ...]]]:

@@ -19,7 +19,7 @@ from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
-from meshflow.tasks.file_names import FileName, FileNames
+from meshflow.tasks.file_names import FileName, FileNames, anchored
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.output_check import written_twice
 from meshflow.tasks.row_files import MergedMap, without_rejected
@@ -28,6 +28,7 @@ from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_row
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
     from meshflow.volumes.storage import Storage
@@ -108,6 +109,7 @@ class CallableStep(Mappable):
     # Most steps have no files.
     _inputs = FileNames(())
     _outputs = FileNames(())
+    _volume: Volume | None = None
     _call: StepCall | None = None
     _bound: BoundCall | None = None
     _workflow_values: Mapping[str, Any] = MappingProxyType({})
@@ -163,7 +165,8 @@ class CallableStep(Mappable):
     def _needed_files(self, row: Mapping[str, Any], earlier: OutputFiles) -> Entries:
         values = {name: value for name, value in row.items() if name not in self._keywords}
         found: Entries = {}
-        for pattern in (Pattern(text) for name in self._inputs for text in name.patterns(values)):
+        texts = [anchored(text, self._volume) for name in self._inputs for text in name.patterns(values)]
+        for pattern in map(Pattern, texts):
             for key in earlier.matching(pattern) if pattern.wildcards else pattern.literals:
                 files, is_complete = earlier.find(key)
                 whole = {key: tuple(files.values())} if is_complete else {own: (file,) for own, file in files.items()}

@@ -11,11 +11,12 @@ values in its name.
 
 import logging
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, filterfalse
+from pathlib import PurePath
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -26,9 +27,10 @@ from meshflow.protocol.dependencies import Kind
 from meshflow.tasks.file_names import FileName, FileNames, Values
 from meshflow.tasks.row_files import RowIndex
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, format_keys, is_tree, validate_key
+from meshflow.volumes.keys import ALL, format_keys, is_plain, is_tree
 from meshflow.volumes.output_files import OutputFiles
 from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import in_working_folder, locate, volume_for
 from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
@@ -50,6 +52,8 @@ class StepFiles:
     output_paths: Paths
     """The values of the placeholders that stand for files."""
     log: str | None = None
+    respelt: Mapping[str, Any] = field(default_factory=dict)
+    """The values that are whole names of files, if the working folder has these under other paths."""
 
     @property
     def inputs(self) -> list[str | FileRef]:
@@ -64,7 +68,8 @@ class StepFiles:
     @property
     def paths(self) -> Paths:
         """All placeholders for files, with `log`."""
-        return ({} if self.log is None else {"log": self.log}) | self.input_paths | self.output_paths
+        log = {} if self.log is None else {"log": self.log}
+        return {**self.respelt, **log, **self.input_paths, **self.output_paths}
 
 
 class FileSearch:
@@ -93,6 +98,7 @@ class FileSearch:
         self._rows = RowIndex(arguments, [*written, *own])
         self._arguments, self._logs = arguments, logs
         self._warned: set[str] = set()
+        self._storages: dict[str, Storage] = {}
 
     def find(self, pattern: Pattern) -> list[str]:
         """The keys that fit. What the volume has becomes a dependency of the task.
@@ -102,12 +108,12 @@ class FileSearch:
         """
         self._refuse_slashes(pattern)
         found, listed = self._earlier.matching(pattern), []
-        if self._volume is not None:
-            listed = pattern.search(self._storage)
-            self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
+        if storage := self._storage_for(pattern.text):
+            listed = pattern.search(storage)
+            storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
         if self._may_be_literal and (literal := "*".join(pattern.literals)) in (*found, *listed):
             return [literal]
-        if self._volume is not None:
+        if storage:
             found += self._without_leftovers(pattern.text, found, listed)
         return self._rows.ordered(pattern.ordered(set(found)))
 
@@ -199,9 +205,10 @@ class FileSearch:
 
         def names_in(folder: str) -> list[str]:
             with observer.paused():
-                broken.update(folder + name + end for name in broken_links_in(f"{self._storage.folder}/{folder}"))
+                path = os.path.join(f"{self._storage.folder}/", folder)
+                broken.update(folder + name + end for name in broken_links_in(path))
                 names = self._storage.names_in(folder)
-                if not names and pattern.match(folder) and os.path.isdir(f"{self._storage.folder}/{folder}"):
+                if not names and pattern.match(folder) and os.path.isdir(path):
                     empty.add(folder)
             return [name for name in names if is_tree(name)]
 
@@ -221,6 +228,8 @@ class FileSearch:
 
     def nothing_found(self, pattern: Pattern) -> str:
         """A sentence about the folder in which nothing fits the pattern."""
+        if pattern.text.startswith("/"):
+            return f"no file on {os.uname().nodename} fits {pattern.text!r}"
         if self._volume is None:
             return f"no earlier step has made a file like {pattern.text!r}, and the task has no volume"
         start = f"no file on volume {self._volume.name!r} fits {pattern.text!r}"
@@ -242,12 +251,20 @@ class FileSearch:
     def _earlier(self) -> OutputFiles:
         return OutputFiles(self._data)
 
-    @cached_property
+    @property
     def _storage(self) -> "Storage":
+        storage = self._storage_for("")
+        assert storage is not None
+        return storage
+
+    def _storage_for(self, name: str) -> "Storage | None":
         from meshflow.volumes.storage import Storage  # Few steps need it.
 
-        assert self._volume is not None
-        return Storage(self._volume)
+        if (volume := volume_for(name, self._volume)) is None:
+            return None
+        if volume.url not in self._storages:
+            self._storages[volume.url] = Storage(volume)
+        return self._storages[volume.url]
 
 
 def _covers(patterns: Sequence[Pattern], key: str) -> bool:
@@ -259,7 +276,14 @@ def _values(division: Mapping[str, str], names: Sequence[str]) -> tuple[str, ...
 
 
 def render_files(
-    task: str, names: FileNames, variables: Values, search: FileSearch | None = None, *, may_be_empty: bool = False
+    task: str,
+    names: FileNames,
+    variables: Values,
+    volume: Volume | None,
+    search: FileSearch | None = None,
+    *,
+    may_be_empty: bool = False,
+    are_written: bool = False,
 ) -> tuple[dict[str, Sequence[str | FileRef]], Paths]:
     """The files by the names as they are written, and their paths by their labels.
 
@@ -272,8 +296,12 @@ def render_files(
     paths: Paths = {}
     for index, name in enumerate(names):
         values = name.values(task, variables)
+        name.refuse_empty(task, values)
         is_search = search is not None and name.has_star
-        files = _matches(task, name, values, search, may_be_empty) if search and is_search else name.files(values)
+        if search and is_search:
+            files = _matches(task, [locate(text, volume) for text in name.patterns(values)], search, may_be_empty)
+        else:
+            files = name.files(values, volume, is_written=are_written)
         found[name.text] = files
         if names.labels:
             is_list = is_search or any(isinstance(each, list | tuple) for each in values.values())
@@ -281,21 +309,51 @@ def render_files(
     return found, paths
 
 
-def render_log(task: str, name: FileName, variables: Values) -> str:
+def staged_paths(paths: Paths, volume: Volume | None) -> Paths:
+    """The paths of inputs, from the working folder."""
+    return {
+        label: in_working_folder(path, volume)
+        if isinstance(path, str)
+        else [in_working_folder(each, volume) for each in path]
+        for label, path in paths.items()
+    }
+
+
+def respelt_values(names: Iterable[FileName], variables: Values, volume: Volume | None) -> dict[str, Any]:
+    """`StepFiles.respelt` for these names."""
+
+    def respelt(value: Any) -> Any:
+        if isinstance(value, list | tuple):
+            return [*map(respelt, value)]
+        if isinstance(value, str | PurePath) and not is_plain(str(value)):
+            path = in_working_folder(locate(str(value), volume), volume)
+            return path if isinstance(value, str) else type(value)(path)
+        return value
+
+    found = {}
+    for name in names:
+        if name.text[0] == "$" and FileName(name.text.removesuffix("/")).is_one_placeholder:
+            value = variables[name.placeholders[0]]
+            listed = value if isinstance(value, list | tuple) else [value]
+            if not all(is_plain(str(each)) for each in listed):
+                found[name.placeholders[0]] = respelt(value)
+    return found
+
+
+def render_log(task: str, name: FileName, variables: Values, volume: Volume | None) -> str:
     """Raises as `render_files`."""
-    files = name.files(name.values(task, variables))
+    name.refuse_empty(task, values := name.values(task, variables))
+    files = name.files(values, volume, is_written=True)
     if len(files) != 1:
         raise UsageError(f"the log {name.text!r} of task {task!r} stands for {len(files)} files, but must be one")
     return str(files[0])
 
 
-def _matches(
-    task: str, name: FileName, values: Mapping[str, Any], search: FileSearch, may_be_empty: bool
-) -> Sequence[str | FileRef]:
+def _matches(task: str, patterns: Sequence[str], search: FileSearch, may_be_empty: bool) -> Sequence[str | FileRef]:
     from meshflow.volumes.storage import MissingFile  # Few steps need it.
 
     found: dict[str, None] = {}
-    for pattern in map(Pattern, map(validate_key, name.patterns(values))):
+    for pattern in map(Pattern, patterns):
         keys = search.find(pattern)
         if not keys and not may_be_empty:
             raise MissingFile(f"task {task!r} was not started: {search.nothing_found(pattern)}")

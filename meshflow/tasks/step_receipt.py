@@ -93,8 +93,8 @@ class StepReceipt:
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
         self._name = short_digest(ascii(named).encode())
+        places = self._places = (self.storage.folder or "", script_folder)
         self._stored = self._read(self._name)
-        places = (self.storage.folder or "", script_folder)
         self._values = step.receipt_values(data, store)
         own = {name: _digest(value, places) for name, value in self._values.items()}
         own["the list of its outputs"] = short_digest(ascii(self._outputs).encode())[:_DIGITS]
@@ -243,7 +243,7 @@ class StepReceipt:
         """Names an output on a folder that is older than an input, as `make` would; empty: there is none."""
 
         def times(keys: Iterable[str]) -> list[tuple[int, str]]:
-            found = {key: status_of(f"{self.storage.folder}/{key}") for key in keys if self.storage.folder}
+            found = {key: status_of(os.path.join(top, key)) for key in keys if (top := self.storage.folder)}
             return sorted((each.st_mtime_ns, key) for key, each in found.items() if each is not None)
 
         made, used = times(ref.key for each in outputs.values() for ref in each), times(self._now.inputs)
@@ -251,7 +251,13 @@ class StepReceipt:
         return f"{made[0][1]} is older than its input {used[-1][1]}" if is_older else ""
 
     def _read(self, name: str) -> Receipt | None:
-        return decode(note) if (note := self.storage.read_note(f"receipts/{name}")) else None
+        note = self.storage.read_note(f"receipts/{name}")
+        receipt = decode(note) if note else None
+        if receipt is None or receipt.places[1:] == self._places[1:] or not all(receipt.places[1:2]):
+            return receipt
+        old, new = "".join(receipt.places[1:2]) + "/", f"{self._places[1]}/"  # Inputs beside the script have moved too.
+        inputs = {new + key[len(old) :] if key.startswith(old) else key: file for key, file in receipt.inputs.items()}
+        return receipt._replace(inputs=inputs)
 
     def _read_by_key(self) -> Receipt | None:
         for key in dict.fromkeys(self.keys):

@@ -18,9 +18,10 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes import listing
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
-from meshflow.volumes.keys import RESERVED, spelling_hint, without_caches
+from meshflow.volumes.keys import RESERVED, is_outside, spelling_hint, without_caches
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.local_folder import LocalFolder, is_own_disk
+from meshflow.volumes.places import HOST
 from meshflow.volumes.volume import Volume
 
 StrPath = str | Path
@@ -57,7 +58,7 @@ class Connection:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
         self._volume = volume
-        self._access = access
+        self._access = Access.READ if access is Access.FULL and volume == HOST else access
         self._fs: Any = None
         self.ignored_links: list[str] = []
         """The links that the last `keys_below` has left out, because they lead to no file."""
@@ -86,6 +87,11 @@ class Connection:
         self._description = _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
 
     @property
+    def volume(self) -> Volume:
+        """The one that it has opened."""
+        return self._volume
+
+    @property
     def folder(self) -> str | None:
         """Its path without a slash at the end; None: it is no folder of this host."""
         return self._top if self._is_local else None
@@ -111,7 +117,7 @@ class Connection:
                 return []
             # The target of a link may be a directory, or missing.
             paths = [path for path, info in found.items() if not is_link(info) or self._fs.isfile(path)]
-        start = f"{self._top}/"
+        start = top.removesuffix(tree)
         self.ignored_links = sorted(path.removeprefix(start) for path in found.keys() - paths)
         # Some filesystems return a file of that name, and some list markers of empty directories.
         keys = [path.removeprefix(start) for path in paths if path.startswith(top) and not path.endswith("/")]
@@ -206,7 +212,7 @@ class Connection:
             )
 
     def _path(self, key: str) -> str:
-        return f"{self._top}/{key}"
+        return key if self._is_local and key.startswith("/") else f"{self._top}/{key}"
 
     def _draft_path(self) -> str:
         return f"{self._top}/{RESERVED}/new/{os.urandom(16).hex()}"
@@ -232,7 +238,7 @@ class Connection:
     def _file_info(self, key: str) -> dict[str, Any]:
         if not self._is_local:
             self._fs.invalidate_cache()
-        found: dict[str, Any] = self._fs.info(f"{self._top}/{key}")
+        found: dict[str, Any] = self._fs.info(self._path(key))
         if found["type"] == "directory":
             raise VolumeFailed(
                 f"file {key!r} cannot be written: volume {self._volume.name!r} has a directory of that name"
@@ -265,6 +271,8 @@ class Connection:
 
     def _missing(self, key: str) -> MissingFile:
         hint = spelling_hint(key)
+        if is_outside(key):
+            return MissingFile(f"there is no file {self._path(key)!r} on {os.uname().nodename}{hint}")
         return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url}){hint}")
 
     def _translate_errors(self, action: str) -> "_ErrorTranslator":

@@ -32,15 +32,29 @@ def validate_key(key: object) -> str:
         return ALL
     if not isinstance(key, str) or not key:
         raise BadKey(f"a file is named {key!r:.80}, but must have a text that is not empty")
-    path = f"/{key.removesuffix('/')}/"
-    if "//" in path or "/./" in path or "/../" in path or "\0" in path:
+    if _is_roundabout(key) or "\0" in key:
         raise BadKey(
             f"a file cannot be named {key!r:.200}: write its path from the top of the volume on, as in 'docs/a.txt', "
             "without '.' and '..'"
         )
-    if path.startswith(f"/{RESERVED}/"):
+    if key.partition("/")[0] == RESERVED:
         raise BadKey(f"a file cannot be named {key!r:.200}: {RESERVED!r} is reserved for files that were replaced")
     return key
+
+
+def _is_roundabout(path: str) -> bool:
+    path = f"/{path.removesuffix('/')}/"
+    return "//" in path or "/./" in path or "/../" in path
+
+
+def is_plain(path: str) -> bool:
+    """Whether a path is spelt as a key."""
+    return path == ALL or not (_is_roundabout(path) or path.startswith("~/"))
+
+
+def is_outside(name: str) -> bool:
+    """Whether a name that `places.locate` has given is that of an input outside of the volume."""
+    return name.startswith(("/", "../"))
 
 
 def misspelling(name: str, *, is_written: bool = False) -> str:

@@ -99,7 +99,7 @@ class Pattern:
 
     def search(self, folders: Folders) -> list[str]:
         """The keys that fit on a volume. Only folders that may have such keys are listed."""
-        found = [""]
+        found = ["/" if self.text.startswith("/") else ""]
         for part in map(Pattern, re.findall(r"[^/]+/?", self.text)):
             start = part.literals[0]
             if not part.wildcards and is_tree(start):

@@ -15,7 +15,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import short_digest
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes.checksums import SHA256, FileState
-from meshflow.volumes.keys import format_keys, is_tree, validate_key
+from meshflow.volumes.keys import format_keys, is_outside, is_tree, validate_key
 
 KINDS = frozenset((*ON_DISK, Kind.APPENDED, Kind.CWD, Kind.GET, Kind.STREAM))
 """The dependencies that a receipt may have. Those on volumes contain pickles."""
@@ -114,17 +114,19 @@ def decode(data: bytes) -> Receipt | None:
         )
         rest = dependencies, tuple(map(_text, found["places"])), found["result"], _text(found["origin"])
         versions = tuple([Dependency(Kind.PACKAGE, *map(_text, each)) for _, *each in found.get("versions", ())])
-        log = _files(found.get("log", {}))
-        receipt = Receipt(dict(found["parts"]), _files(found["inputs"]), outputs, declared, *rest, log, versions)
+        inputs, log = _files(found["inputs"], may_be_outside=True), _files(found.get("log", {}))
+        receipt = Receipt(dict(found["parts"]), inputs, outputs, declared, *rest, log, versions)
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError, UsageError):
         return None
     return receipt if is_sound and receipt.origin.isprintable() else None
 
 
-def _files(found: Any) -> dict[str, File]:
+def _files(found: Any, *, may_be_outside: bool = False) -> dict[str, File]:
     files = {}
     for key, (size, sha256, stamp, mode) in found.items():
-        if is_tree(validate_key(key)) or not SHA256.fullmatch(sha256):
+        if not (may_be_outside and is_outside(key)):
+            validate_key(key)
+        if is_tree(key) or not SHA256.fullmatch(sha256):
             raise ValueError(key)
         files[key] = File(FileState(int(size), sha256, _text(stamp)), None if mode is None else mode & 0o777)
     return files

@@ -7,6 +7,7 @@ Invariants:
    because then nobody could find the old version.
 4. An input is a copy or a symbolic link, never a hard link. A step that changes a file through a link fails.
 5. The files to which an HDF5 input leads are there too, and the result depends on them.
+6. An input from outside of the volume is staged like the others (`places.py`). A step that changes its original fails.
 """
 
 import logging
@@ -17,7 +18,7 @@ from functools import lru_cache, partial
 from itertools import chain
 from pathlib import Path
 from stat import S_ISLNK, S_ISREG, S_IXUSR
-from typing import NamedTuple, Protocol
+from typing import BinaryIO, NamedTuple, Protocol
 
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
@@ -31,10 +32,21 @@ from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree, spelling_hint, trees_of, without_caches
+from meshflow.volumes.keys import (
+    ALL,
+    covering,
+    covers,
+    format_keys,
+    is_outside,
+    is_tree,
+    spelling_hint,
+    trees_of,
+    without_caches,
+)
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.output_files import OutputFiles, record_outputs
+from meshflow.volumes.places import OUTSIDE, in_working_folder, volume_for
 from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
@@ -47,6 +59,9 @@ _Stamp = tuple[int, int, int] | None
 
 _MANY_BYTES = 10**9
 """A step that copies more says how to avoid this."""
+
+_INNER = "meshflow-work/"
+"""A step with inputs such as `../a` works so many folders deep that these paths lead to them."""
 
 _hinted_tasks: set[str] = set()
 
@@ -74,6 +89,8 @@ class Staging:
     """The files of one attempt at a step."""
 
     _working_folder: WorkingFolder
+    _inner = ""
+    """The tree in it in which the step works."""
 
     def __init__(
         self,
@@ -94,7 +111,7 @@ class Staging:
         self._access = access
         self._declared_outputs: set[str] = set()
         self._links: list[tuple[Storage, str, str, FileState]] = []
-        """For each input that is a link: the volume, its name, the key to which it leads, and the state of that."""
+        """For each input that is a link or from outside: the volume, its name, and the original's key and state."""
         self._task = task
         self._volume = volume
         self._data = data
@@ -135,10 +152,13 @@ class Staging:
                 area = storage.work_area()
                 if storage.folder is not None:  # Before a restart, this host may have worked there.
                     retain_orphans(f"{storage.folder}/{WORK_AREA}")
-            trees = frozenset([tree for each in (*inputs, *outputs) for tree in trees_of(str(each))])
+            names = [*map(str, inputs), *outputs]
+            self._inner = _INNER * max([name.split("/").count("..") for name in names], default=0)
+            trees = frozenset([tree for name in names for tree in trees_of(name)])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
-            folder = Path(top := self._working_folder.path)
-            with self._working_folder, retain_on_failure(self._task, folder, self._is_input):
+            whole = Path(self._working_folder.path)
+            folder = Path(top := f"{whole}/{self._inner}".removesuffix("/"))
+            with self._working_folder, retain_on_failure(self._task, whole, self._is_input):
                 try:
                     self._prepare(inputs, outputs, top)
                     try:
@@ -154,6 +174,7 @@ class Staging:
 
     def _prepare(self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str) -> None:
         declared = self._declared_outputs = set(outputs)
+        self._make_folders("")
         for each in inputs:
             self._stage_input(each, declared, folder)
         if self._masters:
@@ -192,12 +213,18 @@ class Staging:
                 now = storage.state(key, before)
             except MeshflowError:  # It is still being written, or has become a folder.
                 now = None
-            if now is None or now.sha256 != before.sha256:
+            if now is not None and now.sha256 == before.sha256:
+                continue
+            if self._copy_inputs:
                 return (
-                    f"the input {name!r} of task {self._task!r} was changed on the volume while the task ran; with "
-                    "copy_inputs=False it is a link to the original, so check that file, and leave the option out if "
-                    "the task writes to its inputs"
+                    f"the input {name!r} of task {self._task!r} was changed while the task ran, so check that file; "
+                    "a task that writes to an input must use its label, which stands for a copy"
                 )
+            return (
+                f"the input {name!r} of task {self._task!r} was changed on the volume while the task ran; with "
+                "copy_inputs=False it is a link to the original, so check that file, and leave the option out if "
+                "the task writes to its inputs"
+            )
         return ""
 
     def _save_report(self, report: str | None, folder: str) -> str:
@@ -242,13 +269,24 @@ class Staging:
                     f"task {self._task!r} has {key!r} as input and output, but no task before it has made that file: "
                     "if the task ran twice, it would start from its own output; give the output another name"
                 )
-            path = self._input_path(folder, key)
-            size, sha256 = (
-                self._link(storage, key, key, path=path) if self._links_to(storage, key) else storage.fetch(key, path)
-            )
-            self._record_input(name, storage, path, size, sha256)
-            self._external_inputs[key] = None
-            storage.record(Kind.INPUT, key, sha256)
+            self._stage_external(name, storage, key, folder)
+
+    def _stage_external(self, name: str, storage: Storage, key: str, folder: str) -> None:
+        staged = in_working_folder(key, self._volume)
+        path = self._input_path(folder, staged)
+        if self._links_to(storage, key):
+            size, sha256 = self._link(storage, key, key, path=path)
+        else:
+            size, sha256 = storage.fetch(key, path)
+            if is_outside(key):  # The step may know where its original is.
+                self._links.append((storage, key, key, storage.last_state(key, size, sha256)))
+        if key.startswith("../") and (spelt := os.path.normpath(f"{folder}/{key}")) not in self._inputs:
+            os.makedirs(os.path.dirname(spelt), exist_ok=True)
+            os.symlink(path, spelt)
+            self._inputs[spelt] = _stamp(spelt)
+        self._record_input(name, storage, key, path, size, sha256)
+        self._external_inputs[staged] = None
+        storage.record(Kind.INPUT, key, sha256)
 
     def _stage_sources(self, folder: str) -> None:
         """Invariant 5. The list of masters grows meanwhile, because a source may have sources."""
@@ -330,7 +368,8 @@ class Staging:
         """The files that an input includes in addition to the files of earlier steps."""
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
             return []
-        storage = self._own_storage(f"the input {wanted!r}")
+        volume = volume_for(wanted, self._volume)
+        storage = self._own_storage(f"the input {wanted!r}") if volume is None else self._storage(volume)
         if not is_tree(wanted):
             return [(storage, wanted)]
         keys = storage.keys_below(wanted)
@@ -368,6 +407,19 @@ class Staging:
                 storage.record(Kind.INPUT, key, state.sha256)
         return found
 
+    @contextmanager
+    def opened(self, wanted: str | FileRef) -> Iterator[BinaryIO]:
+        """Open one input for reading, in its place if this is a folder. Raises as `folder`."""
+        with observer.only_added():
+            found, is_complete = self._made_earlier(wanted)
+            for storage, key in self._external_files(str(wanted), found, is_complete=is_complete):
+                size, sha256, _ = storage.existing_state(key)
+                storage.record(Kind.INPUT, key, sha256)
+                found[key] = FileRef(storage.volume, key, type_of_name(key), size, sha256)
+            ref = found[str(wanted)]
+            with self._storage(ref.volume).opened(ref) as file:
+                yield file
+
     @property
     def storage(self) -> Storage:
         """Its own volume. Raises as `folder`."""
@@ -379,7 +431,7 @@ class Staging:
             when_visible(storage, ref.key, partial(self._link_version, storage, ref, path))
         else:
             when_visible(storage, ref.key, partial(storage.fetch_version, ref, path))
-        self._record_input(name, storage, path, ref.size, ref.sha256)
+        self._record_input(name, storage, ref.key, path, ref.size, ref.sha256)
 
     def _links_to(self, storage: Storage, key: str) -> bool:
         """A step that declares an input as an output too is going to change it."""
@@ -394,18 +446,19 @@ class Staging:
         self, storage: Storage, name: str, key: str, state: FileState | None = None, *, path: str
     ) -> tuple[int, str]:
         state = state or storage.existing_state(key)
-        os.symlink(f"{storage.folder}/{key}", path)
+        original = in_working_folder(key, self._volume).removeprefix(OUTSIDE) if is_outside(key) else None
+        os.symlink(original or f"{storage.folder}/{key}", path)
         self._links.append((storage, name, key, state))
         return state.size, state.sha256
 
-    def _record_input(self, name: str, storage: Storage, path: str, size: int, sha256: str) -> None:
+    def _record_input(self, name: str, storage: Storage, key: str, path: str, size: int, sha256: str) -> None:
         self.sizes[name] += size
         stamp = self._inputs[path] = _stamp(path)
         if stamp and is_whole(stamp[0]) and unsettled_s(path, stamp[0]) and not os.path.islink(path):
             self._fresh[path] = sha256
         if path.endswith(hdf5_links.SUFFIXES):
-            key = path.removeprefix(self._working_folder.path)
-            self._masters.append(_Master(storage, path, "" if storage.folder is None else storage.folder + key))
+            original = "" if storage.folder is None else os.path.join(f"{storage.folder}/", key)
+            self._masters.append(_Master(storage, path, original))
         if storage.is_remote:
             self._cacheable.append((path, sha256, self._inputs[path]))
 
@@ -440,7 +493,7 @@ class Staging:
                 f"task {self._task!r} has changed its input {min(changed)!r}, which no task before it has made: if the "
                 "task ran twice, it would start from its own output; write it under another name"
             )
-        return files
+        return [key for key in files if not key.startswith(f"{OUTSIDE}/")]
 
     def _publish_outputs(self, outputs: Sequence[str], folder: str) -> dict[str, tuple[FileRef, ...]]:
         """Save the outputs on the volume. If the volume refuses them, the files of the step stay on this node for
@@ -452,7 +505,8 @@ class Staging:
             if ALL in outputs:
                 self.sizes[ALL] = sum(self.sizes[key] for key in new)
         except VolumeFailed as exc:
-            saved = Path(folder).rename(Path(folder).with_name(Path(folder).name.replace("step", "outputs")))
+            whole = Path(self._working_folder.path)
+            saved = whole.rename(whole.with_name(whole.name.replace("step", "outputs"))) / self._inner
             raise type(exc)(
                 f"{exc}; what task {self._task!r} has written is in {saved} on {os.uname().nodename}, where nobody but "
                 "you removes it"
@@ -499,7 +553,7 @@ class Staging:
         return path
 
     def _make_folders(self, key: str) -> None:
-        for tree in trees_of(key):
+        for tree in trees_of(self._inner + key):
             self._working_folder.make(tree)
 
     def _own_storage(self, purpose: str) -> Storage:
@@ -527,7 +581,7 @@ def _stamp_reader(name: str, url: str) -> Storage:
 
 
 def _warn_of_links(subject: str, top: str | None, links: Sequence[str]) -> None:
-    folders = [key for key in links if top is not None and os.path.isdir(f"{top}/{key}")]
+    folders = [key for key in links if top is not None and os.path.isdir(os.path.join(f"{top}/", key))]
     if folders:
         _log.warning(
             "%s lacks what is behind links to folders: %s; declare them as inputs too, with a slash at the end",

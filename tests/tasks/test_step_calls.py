@@ -81,7 +81,7 @@ def test_only_what_a_step_uses_is_in_its_fingerprint() -> None:
         (lambda: fit(width=table()), "is given the step 'table' for it"),
         (lambda: find_files("raw/*.csv"), "has no placeholder"),
         (lambda: find_files("raw/$sample_$lane"), "nothing between two placeholders"),
-        (lambda: find_files("/data/$sample"), "from the top of the volume"),
+        (lambda: find_files(".meshflow/$sample"), "is reserved"),
         (lambda: task(outputs=["a"])(lambda row, limit: None)({}), "missing a required argument: 'limit'"),
     ],
 )

@@ -160,13 +160,13 @@ def test_file_names_expand_placeholders_from_run(make_volume: MakeVolume, run: R
     with pytest.raises(UnresolvedName, match="placeholder 'other'"):
         ShellTask("task", "true", inputs=["$other"], volume=here).check(["sample"])
     with pytest.raises(BadKey, match=r"'\.\./x'"):
-        run(ShellTask("task", "true", inputs=["$bad"], volume=here))
+        run(ShellTask("task", "true", outputs=["$bad"], volume=here))
 
 
 def test_invalid_file_options_raise_at_definition(tmp_path: Path) -> None:
     disk = Volume("disk", str(tmp_path))
     wrong: list[tuple[dict[str, Any], str]] = [
-        ({"inputs": ["/etc/passwd"]}, "cannot be named '/etc/passwd'"),
+        ({"inputs": [".meshflow/a"]}, "is reserved"),
         ({"inputs": "a.txt"}, "by a list of names"),
         ({"outputs": ["a$"]}, "a dollar that is no placeholder"),
         ({"outputs": ["a"], "cwd": "/tmp"}, "cwd is '/tmp'; leave out cwd"),
