@@ -18,6 +18,7 @@ from meshflow.core.run.needs import memory_option
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking
@@ -32,7 +33,7 @@ CODES = {
     "resource_busy": "Other tasks have what the task needs.",
     "waiting_for_pool": "No node fits now, but a pool starts batch jobs that do.",
     "pool_paused": "Only the jobs of a pool fit, and it is paused because they fail.",
-    "limit_reached": "A schedule waits for its last run, or a node waits until the store has saved its logs.",
+    "limit_reached": "A task waits for its concurrency or rate, a schedule for its last run, or a node for the store.",
     "watching": "A watch waits for files.",
     "watch_problem": "A watch cannot read its folder, or a file in it.",
     "paused_run": "The run is paused, so no task starts.",
@@ -138,6 +139,7 @@ class Task(Protocol):
     needs: str
     raises: int
     at_most_once: bool
+    limit: str
 
 
 T = TypeVar("T", bound=Task)
@@ -221,6 +223,8 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
     """Why a task waits that is ready."""
     reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
+    if task.limit and reason.code == "starting":
+        return replace(reason, code="limit_reached", text=f"waits for its limit of {limit_of(task.limit).describe()}")
     others = [node for node in nodes if node.name != task.node and task.queue in node.queues] if task.reason else ()
     if reason.code == "starting" and any(node.busy_slots >= node.slots for node in others):
         summary = task.reason.partition("\n")[0]
@@ -445,6 +449,8 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
             if (task.needs or task.at_most_once) and task.state is queued:
                 own = task.queue, task.needs, task.at_most_once
                 key = False, codes.get(own) or codes.setdefault(own, _group_of(task, nodes))
+            if task.limit and task.state is queued:
+                key = False, f"{key[1]}\n{task.limit}"
             groups.setdefault(key, []).append(task)
     found = [of_task(group[0], nodes, _group_subject(group)) for group in groups.values()]
     return found + _of_delayed(delayed)

@@ -195,6 +195,7 @@ class Dag:
                 needs_code=_needs_code(task) if task.job_need_functions else "",
                 row_count=task._count_rows(),
                 resumes=task._job_resumes,
+                limit=task._job_limit,
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)

@@ -11,7 +11,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from meshflow.config.amounts import count, is_count, is_length, is_number, memory_bytes, named_amounts, read
-from meshflow.config.durations import positive_seconds, seconds, time_limit
+from meshflow.config.durations import positive_seconds, seconds, seconds_of, time_limit
 from meshflow.errors import UsageError
 from meshflow.protocol.resources import MAX_AMOUNT
 
@@ -72,6 +72,15 @@ def _duration(value: object) -> float:
     return min(positive_seconds(value), MAX_AMOUNT - 1)
 
 
+def _rate(value: object) -> tuple[int, float]:
+    """A number of starts, and the seconds in which they are allowed."""
+    starts, _, period = map(str.strip, str(value).partition("/"))
+    period_s = seconds_of(period) or seconds_of(f"1{period}" if period.isalpha() else "")
+    if not (starts.isdecimal() and int(starts) and period_s):
+        raise ValueError('but must be a whole number for each time, such as "5/s", "100/min" or "1/2s"')
+    return int(starts), period_s
+
+
 def _of_files(value: object) -> object:
     """The step reads it, because this layer knows no files."""
     return value
@@ -114,6 +123,8 @@ OPTIONS = {
     "always": Option(bool, False, _IN_RUNS),
     "skip_failed": Option(bool, False, _IN_RUNS),
     "resumes": Option(count, 0, _IN_RUNS),
+    "concurrency": Option(lambda value: count(value, 1), None, _IN_RUNS),
+    "rate": Option(_rate, None, _IN_RUNS),
     "callback_init": Option(_function, None, _IN_RUNS),
     "callback_finally": Option(_function, None, _IN_RUNS),
     "env": Option(_variables, None, For.STEPS | For.WORKFLOWS),

@@ -23,6 +23,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
 from meshflow.protocol.dependencies import TRACE
+from meshflow.protocol.limits import Limit, limit_of
 
 
 class TaskState(IntEnum):
@@ -65,7 +66,7 @@ _NOT_FINGERPRINTED = frozenset(
         *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
         *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
     )
-) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes", "_trace"}
+) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes", "_job_limit", "_trace"}
 
 
 class JobHandle(Protocol):
@@ -118,6 +119,7 @@ class BaseTask:
     _skips_failed = False
     _job_options = JobOptions()
     _job_resumes = 0
+    _job_limit = ""
     _job_needs = ""
     _job_environment = ""
     _job_env: Mapping[str, str] = {}
@@ -150,6 +152,8 @@ class BaseTask:
         always: bool = False,
         skip_failed: bool = False,
         resumes: int = 0,
+        concurrency: int | None = None,
+        rate: str | None = None,
         **resources: Unpack[NeedOptions],
     ) -> None:
         """Describe the task. All options except the name have a default.
@@ -173,6 +177,7 @@ class BaseTask:
             always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
             skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
             resumes: how often it may get SIGTERM before a batch job ends, and go on from its checkpoint in the next.
+            concurrency, rate: how many of its calls in a dag run may run at once, and start in a time such as "5/s".
             **resources: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`, see `NeedOptions`.
 
         Raises:
@@ -189,8 +194,8 @@ class BaseTask:
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
-        if resumes != 0:
-            self._set_resumes(name, resumes=resumes, at_most_once=bool(at_most_once))
+        if resumes != 0 or concurrency is not None or rate is not None:
+            self._set_newer(name, resumes=resumes, at_most_once=bool(at_most_once), concurrency=concurrency, rate=rate)
         if needs:
             self._set_job_needs(name, needs)
         if always:
@@ -203,9 +208,24 @@ class BaseTask:
             if value is not None and option != "queue":
                 setattr(self, f"_{option}", value)
 
-    def _set_resumes(self, name: str, **given: object) -> None:
-        """It is not among the `JobOptions`, whose fields are fixed by the pickles in stores."""
-        self._job_resumes = read_options(f"task {name!r}", given)["resumes"]
+    def _set_newer(self, name: str, **given: object) -> None:
+        """Set the options that are not among the `JobOptions`, whose fields are fixed by the pickles in stores."""
+        values = read_options(f"task {name!r}", given)
+        if values["resumes"]:
+            self._job_resumes = values["resumes"]
+        if values["concurrency"] or values["rate"]:
+            starts, period_s = values["rate"] or (0, 0.0)
+            self._job_limit = Limit(values["concurrency"] or 0, starts, period_s, name).text
+
+    def _share_limit(self, name: str) -> None:
+        """Count with the other tasks of the function or step that has this name."""
+        if self._job_limit:
+            self._job_limit = limit_of(self._job_limit)._replace(name=name).text
+
+    @property
+    def _settle_s(self) -> float:
+        """For its rate: the time from the start of its code within which it is taken to reach its service."""
+        return 0.2 if self._job_role == "function" else 1.0
 
     def _set_skipping(self, *, force_run: bool, propagate_skip: bool, skip_failed: bool) -> None:
         if force_run:

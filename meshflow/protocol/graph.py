@@ -80,6 +80,8 @@ class TaskSpec(NamedTuple):
     """For a mapped task: the length of its lists, for pools. 0: it was not known at the submission."""
     resumes: int = 0
     """How often it may go on from its own checkpoint, after a guest has interrupted it."""
+    limit: str = ""
+    """Its `concurrency` and `rate` (`limits.py`); empty: it has none."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:
@@ -240,7 +242,7 @@ class DagSpec(Struct, tag=82):
         """The profiles of its tasks, each with their queues and needs."""
         others = {code: profile for profile, codes in self.other_profiles for code in codes}
         found: dict[bytes, dict[tuple[str, str], None]] = {}
-        for task in self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks:
+        for task in self._kinds:
             found.setdefault(others.get(task.payload, self.profile), {})[task.queue, task.needs] = None
         return found
 
@@ -251,8 +253,22 @@ class DagSpec(Struct, tag=82):
     @property
     def has_needs(self) -> bool:
         """Whether one of its tasks needs more than a slot, or may."""
-        kinds = self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks
-        return any(task.needs or task.needs_code for task in kinds)
+        return any(task.needs or task.needs_code for task in self._kinds)
+
+    @property
+    def limits(self) -> list[str]:
+        """The different limits of its tasks."""
+        return [*dict.fromkeys(task.limit for task in self._kinds if task.limit)]
+
+    @property
+    def new_features(self) -> list[str]:
+        """What it uses that older nodes would ignore, by the names that users know."""
+        used = {"concurrency and rate": self.limits}
+        return [name for name, is_used in used.items() if is_used]
+
+    @property
+    def _kinds(self) -> Sequence[TaskSpec]:
+        return self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks
 
 
 class Submitted(NamedTuple):

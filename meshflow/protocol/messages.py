@@ -341,7 +341,7 @@ class Signal(Struct, tag=17):
     key: str
     action: str
     """From tasks: `start_dag`, `join_dags`, `stop_dag`, `stop_workflow`, `is_dag_stopped`, `is_dag_completed`,
-    `is_aborted`, `flush`.
+    `is_aborted`, `flush`, `begin`.
     From owners of dag runs to the owner of their workflow run: the same, and `dag_ended`."""
     arguments: dict[str, object]
     data: Value | None = None

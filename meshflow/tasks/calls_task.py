@@ -5,11 +5,13 @@ result like any other, after its retries within the task. So a task fails only i
 and then all its calls are made again.
 """
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
 from meshflow.core.caller.call_batches import Repeats
 from meshflow.dependencies.observer import observer
+from meshflow.errors import UsageError
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -20,6 +22,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.limits import limit_of
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -53,6 +56,7 @@ class CallsTask(BaseTask):
     ) -> None:
         """`calls` are the arguments of all calls, as packed by `calls.pack_flat`."""
         super().__init__(name, **options)
+        self._share_limit(DAG_NAME)
         self._function = function
         self._calls = calls
         if repeats_errors:
@@ -67,11 +71,17 @@ class CallsTask(BaseTask):
         **kwargs: object,
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
-        repeats = Repeats(self.retries, self.retry_delay, self.backoff) if self._repeats_errors else None
+        delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s)
+        repeats = Repeats(self.retries, delay_s, self.backoff) if self._repeats_errors else None
         results, has_errors = flat_results(self._function, self._calls, repeats)
         if has_errors and self.cache:
             observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
         return Action.of(results)
+
+    @property
+    def _settle_s(self) -> float:
+        """One that repeats its call keeps its turn until its end."""
+        return math.inf if self._repeats_errors else super()._settle_s
 
     def fingerprint_parts(self) -> dict[str, object]:
         """As for all tasks. Errors are not kept, so it makes no difference whether they are repeated."""
@@ -95,7 +105,9 @@ def calls_dag(
     values = read_options("map_durable", {**options, "calls_per_task": calls_per_task})
     options.setdefault("retries", 0 if values.get("at_most_once") else _DEATHS)
     calls = [dump_arguments(row, keywords, uses=[]) for row in rows]
-    usual_count = 1 if values.get("timeout") else min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
+    if values.get("rate") and (calls_per_task or 1) > 1:
+        raise UsageError("map_durable has a rate, which counts tasks; leave out calls_per_task")
+    usual_count = 1 if values.get("timeout") or values.get("rate") else min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
     max_calls = values["calls_per_task"] or usual_count
     tasks: list[BaseTask] = []
     first = 0

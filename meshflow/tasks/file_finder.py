@@ -19,7 +19,7 @@ from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import locate
 from meshflow.volumes.volume import Volume
 
-_NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs")
+_NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs", "concurrency", "rate")
 """Defaults of a workflow that are meant for its real work."""
 
 

@@ -196,6 +196,7 @@ class TaskFunction(Generic[T]):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
             self._step = FunctionStep(self.name, function, **named)
+            self._step._share_limit(_name_of(function))
         BaseTask(self.name, **task_options(named))  # Errors in the options are reported here, and not at each call.
 
     def options(self, *, name: str | None = None, **changes: Unpack[ChangedOptions]) -> "TaskFunction[T]":
@@ -219,6 +220,7 @@ class TaskFunction(Generic[T]):
         bound, parents = self._wire_call(wiring, name, arguments, keywords)
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = DecoratedTask(name, self.function, bound.args, bound.kwargs, ordered, **options)
+        task._share_limit(_name_of(self.function))
         return wiring.order(wiring.add(task, parents), after)
 
     def map(self, /, *lists: Any, **keywords: Any) -> Handle[list[T]]:
@@ -242,6 +244,7 @@ class TaskFunction(Generic[T]):
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = MappedTask(name, self.function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
+        task._share_limit(_name_of(self.function))
         return wiring.order(wiring.add(task, parents), after)
 
     def _pop_after(self, keywords: dict[str, Any]) -> object:

@@ -41,6 +41,8 @@ class TaskOptions(NeedOptions, total=False):
     always: bool
     skip_failed: bool
     resumes: int
+    concurrency: int | None
+    rate: str | None
 
 
 class StepOptions(TaskOptions, total=False):

@@ -25,6 +25,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import Cell, Handle, ValueOf, current_wiring
 from meshflow.moved import former_names
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import EmptyValue, FileName, anchored, parse_name, parse_names
@@ -189,6 +190,7 @@ class Step(CallableStep):
         for attribute in vars(BaseTask(name, **self._given)):
             delattr(step, attribute)
         step._set_task_options(name, self._given | task_options(changes))
+        step._share_limit(limit_of(self._job_limit).name or self.name)
         step._set_own_options(changes)
         step._refuse_own_folder()
         return step

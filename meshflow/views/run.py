@@ -123,6 +123,7 @@ class TaskView(Struct, frozen=False, gc=False):
     raises: int = 0
     """How often it has run out of memory, and has got more."""
     at_most_once: bool = False
+    limit: str = ""
 
     @property
     def title(self) -> str:
@@ -178,6 +179,8 @@ class DagView(Struct, frozen=False):
                 task.needs = first_needs(shape)
         for place in compress(range(len(self.tasks)), map(attrgetter("at_most_once"), tasks.shapes)):
             self.tasks[place].at_most_once = not self.is_mapped(place)
+        for place in compress(range(len(self.tasks)), map(attrgetter("limit"), tasks.shapes)):
+            self.tasks[place].limit = "" if self.is_mapped(place) else tasks.shapes[place].limit
 
     def is_mapped(self, task: int) -> bool:
         """Whether the task at this place is a mapped task, split or not."""
@@ -579,6 +582,9 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
             instance.label = label
         for instance in dag.tasks[first:] if dag.spec_of(entry.task).at_most_once else ():
             instance.at_most_once = True
+        if limit := dag.spec_of(entry.task).limit:
+            for instance in dag.tasks[first:]:
+                instance.limit = limit
         if first_needs(spec := dag.spec_of(entry.task)):
             for instance, needs in zip(
                 dag.tasks[first:], of_rows(spec, entry.needs) or [spec.needs] * count, strict=False

@@ -39,6 +39,7 @@ from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.inquiry import TakeoverInquiry
 from meshflow.core.owner.jobs import JobFactory
+from meshflow.core.owner.limits import Limits
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import Ranking
@@ -136,6 +137,7 @@ class DagOwner:
         """Those of the lists that tasks have returned. They are only a hint for pools, and not in the log."""
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self.fits = Fits(record.run, dispatcher)
+        self.limits = Limits(fold) if fold.spec.limits else None
         self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
         self._jobs = JobFactory(fold, self.blobs, log, record, settings.max_inputs_bytes, self.fits)
         self._ranking = Ranking(fold, definition, earlier)
@@ -172,6 +174,8 @@ class DagOwner:
             self._appended_at = now
         for task, (attempt, epoch, node) in self.fold.started_on.items():
             self.active.put(Attempt(self.run, task, attempt, epoch), node, now)
+        if is_takeover and self.limits:
+            self.limits.take_over(now)
         if is_takeover:
             self._takeover.begin(members, now + self._settings.adopt_s)
             effects += [Send(member, Owned(self.run, self.log.epoch)) for member in members]
@@ -199,7 +203,7 @@ class DagOwner:
             return
         if self._disowned:
             tasks = [task for task in tasks if task not in self._disowned]
-        fold = self.fold
+        fold, tasks = self.fold, self._admitted(tasks)
         self._ranking.note_ready(len(tasks))
         if fold.held or fold.total_count > len(fold.spec.tasks):
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
@@ -212,6 +216,9 @@ class DagOwner:
             places.setdefault(self._place(group[0]), []).extend(group)
         for place, group in places.items():
             self._queue(self._plan(group, place), place)
+
+    def _admitted(self, tasks: Sequence[int]) -> Sequence[int]:
+        return self.limits.admit(tasks) if self.limits else tasks
 
     def _plan(self, tasks: Sequence[int], place: _Place) -> Sequence[int]:
         """Queue tasks that will meet for the same node, before their results have to travel. Returns the others."""
@@ -250,7 +257,8 @@ class DagOwner:
     def _prioritize(self, tasks: Sequence[int], meeting: NodeId = NO_NODE) -> None:
         """Move those of these tasks to the front that wait in the queue. Their results are needed at `meeting`."""
         if tasks and self._paused_tasks is None and not self._takeover.hold_back(()):
-            self._push_first([task for task in self.waiting_of(tasks) if task < self._logged_count], meeting)
+            logged = [task for task in self.waiting_of(tasks) if task < self._logged_count]
+            self._push_first(self._admitted(logged), meeting)
 
     def pause(self, is_paused: bool) -> None:
         """Send no more jobs, or continue. Repeating this changes nothing."""
@@ -288,7 +296,10 @@ class DagOwner:
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
         self.log.add(entry, then=then, size_bytes=weight + _ENTRY_BYTES)
-        return self.fold.apply(entry)
+        step = self.fold.apply(entry)
+        if self.limits:
+            self.limits.note(entry, *step.ended)
+        return step
 
     # --- handing out ---
 
@@ -315,7 +326,7 @@ class DagOwner:
         lines = []
         for task in self.fold.unsplit() if self._paused_tasks is None else ():
             spec = self.fold.spec.tasks[task]
-            if not spec.at_most_once or DURATION in amounts_of(spec.needs):  # invariant 9
+            if not spec.limit and (not spec.at_most_once or DURATION in amounts_of(spec.needs)):  # invariant 9
                 lines.append((spec.queue, spec.needs, max(0, self.fold.ready_rows(task, self._lengths) - 1)))
         return lines
 
@@ -335,7 +346,7 @@ class DagOwner:
     def runnable_on(self, tasks: Sequence[int], to: NodeId, needs: str = "") -> list[int]:
         """Those of the tasks that need an attempt now, and can have it on that node, which has booked these `needs`.
         The others wait for another node if they need one (invariant 9)."""
-        found = self.waiting_of(tasks)
+        found = [*self._admitted(self.waiting_of(tasks))]
         if own := self.fold.needs.own:  # A task that needs more by now waits in another line too.
             found = [task for task in found if own.get(task, needs) == needs]
         if to not in self._dispatcher.guests:
@@ -732,6 +743,8 @@ class DagOwner:
             self._push(self.waiting_of(self._dispatcher.remove_run(self.run)))
         self._push(self.waiting_of(self._takeover.release(now)))
         self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
+        if self.limits:
+            self._push(self.waiting_of(self.limits.release(now)))
         if ranks := self._ranking.update(now):
             self._dispatcher.rerank(self.run, ranks)
         if now >= self._ask_at():
@@ -782,6 +795,7 @@ class DagOwner:
         """When `flush` is next due without any input."""
         due = min(self._delayed.next_at(), self._ask_at(), self.blobs.deadline(), self._takeover.deadline())
         due = min(due, self.fits.deadline()) if self.fits.is_restricted else due
+        due = min(due, self.limits.deadline()) if self.limits else due
         if self._is_gathering:  # Everything in the next batch waits for this one.
             return min(due, self._gathers_until())
         due = min(due, math.inf if self._is_ending else self._progress.deadline())

@@ -18,7 +18,8 @@ from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
 from meshflow.ids import NodeId, dag_run_name
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.keys import attempt_key, caller_of, own_key
+from meshflow.protocol.keys import attempt_key, caller_of, own_key, task_of
+from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
@@ -73,6 +74,11 @@ class Relay:
             return [Send(sender, SignalAnswer(signal.key, {"is_stopped": is_stopped}))]
         if signal.action == "is_aborted" and fold.end_state is State.ABORTED:
             return [Send(sender, SignalAnswer(signal.key, {"is_aborted": True}))]
+        if signal.action == BEGIN:
+            task, settle_s = task_of(signal.key), signal.arguments.get("settle_s")
+            if self.dag.limits and task is not None and isinstance(settle_s, float):
+                self.dag.limits.begin(task, now + max(0.0, settle_s))
+            return [Send(sender, SignalAnswer(signal.key, {}))]
         if signal.action == "flush":
             self.dag.write_provenance(None)
             self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))])

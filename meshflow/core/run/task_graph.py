@@ -25,7 +25,7 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
 
 def _as_split(shape: TaskSpec) -> TaskSpec:
     """Splitting lists calls no code of the task, so it may be repeated with the same result."""
-    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False, resumes=0)
+    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False, resumes=0, limit="")
 
 
 class TaskGraph:

@@ -51,6 +51,7 @@ from meshflow.processes.runner import code_folder
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
@@ -415,6 +416,17 @@ class TaskClient:
             return Response(False, request.uid, payload=refusal)
         result = reply.answers[0]
         return Response(True, request.uid, payload=result if isinstance(result, dict) else None)
+
+    def begin(self, settle_s: float) -> None:
+        """Send `BEGIN`, which is no effect of the task.
+
+        Raises:
+            RequestFailed: the owner knows no limits.
+        """
+        if self._link.ask(self._number, SignalRequest, BEGIN, wire.encode_value({"settle_s": settle_s}), None).error:
+            raise RequestFailed(
+                "the task has concurrency or rate, but an older node manages its run; upgrade that node"
+            )
 
     def stop_fileno(self) -> int:
         """A descriptor that becomes readable when the run asks the task to stop; see `meshflow.models.signal`."""

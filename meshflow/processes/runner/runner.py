@@ -54,7 +54,7 @@ from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.runner import cache_client, calls, exit, grant, termination
+from meshflow.processes.runner import cache_client, calls, exit, grant, limited, termination
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.folder_note import FolderCheck
@@ -459,6 +459,8 @@ class TaskRunner:
         trace = observer.trace() if task._is_traced(job.forced) else None
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
+        if task._job_limit:
+            limited.announce(task, client)
         action, raised = task._run_with_callbacks(
             data,
             DataStoreDocument(client.perform, workflow_id),
@@ -480,10 +482,7 @@ class TaskRunner:
         value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job))
         if isinstance(value, buffers.MovingFile):
             del action, raised
-            value.copy.finish()
-            if not value.is_in_memory:
-                os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
-                value = MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
+            value = _moved(value)
         outcome = Outcome(
             state, reason, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
         )
@@ -526,6 +525,14 @@ def _entry_for(
     from meshflow.processes.runner.receipt_entry import ReceiptEntry  # Few tasks need it.
 
     return ReceiptEntry(client, job, task, bundle, name, data)
+
+
+def _moved(value: buffers.MovingFile) -> MemoryFile:
+    value.copy.finish()
+    if value.is_in_memory:
+        return value
+    os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
+    return MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
 
 
 def _python_parts(task: BaseTask) -> dict[str, object]:

@@ -20,13 +20,14 @@ def pack_calls(
     function: Callable[..., object], rows: Iterable[tuple[Any, ...]], name: str | None = None, /, **keywords: Any
 ) -> Submission:
     """The workflow that calls the function with each row of arguments. The `keywords` are options; the function gets
-    the others, also the former name of an option if it takes it.
+    the others, also `rate`, `concurrency` and the former name of an option if it takes them.
 
     Raises:
         PickleFailed: the function or an argument cannot be pickled.
         UsageError: an option is out of its range.
     """
-    names = [*names_for(For.DURABLE_CALLS), *(former for former in FORMER_NAMES if not accepts(function, former))]
+    taken = [word for word in (*FORMER_NAMES, "rate", "concurrency") if word in keywords and accepts(function, word)]
+    names = [word for word in (*names_for(For.DURABLE_CALLS), *FORMER_NAMES) if word not in taken]
     options = named_options(For.DURABLE_CALLS, {word: keywords.pop(word) for word in names if word in keywords})
     check_keywords(function, keywords, For.DURABLE_CALLS)
     _warn_of_taken(function, {"name": name, **options})

@@ -7,6 +7,7 @@ nodes need not know that a run has chosen a pool.
 import dataclasses
 import logging
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import combinations
 
@@ -16,6 +17,7 @@ from meshflow.packing.submission import Submission
 from meshflow.protocol.catalog import POOLS, pools_in
 from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.pools import Pool, own_queue
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.structs import replace
@@ -41,6 +43,7 @@ def placed(submission: Submission, placement: Placement) -> Submission:
 
 def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
     """The submission for the place of an earlier one. Raises: as `check_placement`."""
+    _check_features(submission, mesh)
     if spec is None or spec.placement is None:
         return submission
     if spec.placement.pool:
@@ -70,6 +73,15 @@ def refuse_older_nodes(mesh: Mesh, options: str) -> None:
     """
     if old := ", ".join(each.name for each in mesh.living() if each.is_older):
         raise UsageError(f"older nodes would ignore {options}; upgrade {old}")
+
+
+def _check_features(submission: Submission, mesh: Mesh) -> None:
+    if features := {name: None for dag in submission.dags.values() for name in dag.spec.new_features}:
+        refuse_older_nodes(mesh, ", ".join(features))
+    counts = Counter(limit for dag in submission.dags.values() for limit in dag.spec.limits)
+    for limit, count in counts.items():
+        if count > 1:
+            _LOG.warning("task %r is in %d dags, each of which has its whole limit", limit_of(limit).name, count)
 
 
 def _in_folder(dag: DagDefinition, folder: str) -> DagDefinition:
@@ -109,6 +121,7 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
     name, members = submission.spec.name, mesh.living()
     if placement.is_here and not placement.folder:
         raise UsageError(f"workflow {name!r} cannot start here, because the current folder no longer exists")
+    _check_features(submission, mesh)
     if placement.is_traced:
         refuse_older_nodes(mesh, "--trace")
     if (placement.is_here or placement.pool) and (submission.has_parts or is_schedule):

@@ -1,0 +1,151 @@
+"""Holds back the ready tasks of a dag run that `concurrency` or `rate` do not allow yet.
+
+A job may wait for long before its code runs, so the rate is not counted when it is sent. A rate of 5/s is five *turns*.
+
+Invariants:
+1. A task takes a place and a turn when it is released. It is in no queue before, so nodes and pools do not see it.
+2. The place is free when the attempt has ended.
+3. The turn is free one period after the attempt has surely reached its service: after its end, or `settle_s` after its
+   signal `BEGIN`. If it ends without this signal, as with a kept result, the turn is free at once.
+4. A new owner has no turns for one period, and takes the attempts that it adopts to have just begun.
+"""
+
+import math
+from collections import OrderedDict
+from collections.abc import Sequence
+
+from meshflow.core.dispatch.deadlines import Deadlines
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.packs import expand_packs
+from meshflow.protocol.limits import Limit, limit_of
+from meshflow.protocol.records import Entry, TaskEnded, TaskStarted, ValuesLost
+
+_ADOPTED_SETTLE_S = 2.0
+
+
+class _Gate:
+    """The tasks of one limit."""
+
+    def __init__(self, limit: Limit, opens_at: float) -> None:
+        self.waiting: OrderedDict[int, None] = OrderedDict()
+        self.released: dict[int, None] = {}
+        self._limit = limit
+        self._opens_at = opens_at
+        self._turns: dict[int, tuple[int, float]] = {}
+        """Those of the released tasks that have begun: the number of each, and when it is free at the latest."""
+        self._used: Deadlines[int] = Deadlines()
+        self._used_count = 0
+        self._ended: list[tuple[int, float]] = []
+        """The turns of attempts that have ended since the last `advance`."""
+
+    def begin(self, task: int, reached_at: float) -> None:
+        """The code of a released task runs."""
+        self._used_count += 1
+        number, _ = self._turns.get(task, (self._used_count, 0.0))
+        self._turns[task] = number, reached_at + self._limit.period_s
+        self._used.set(*self._turns[task])
+
+    def end(self, task: int) -> None:
+        """The task needs its place no longer."""
+        self.waiting.pop(task, None)
+        self.released.pop(task, None)
+        if task in self._turns:
+            self._ended.append(self._turns.pop(task))
+
+    def advance(self, now: float) -> None:
+        """Free the turns whose time is over."""
+        for number, free_at in self._ended:
+            self._used.set(number, min(free_at, now + self._limit.period_s))
+        self._ended.clear()
+        self._used.pop_due(now)
+
+    def room_at(self) -> float:
+        """When another task may be released; infinity: only after something has happened."""
+        if 0 < self._limit.concurrency <= len(self.released):
+            return math.inf
+        if 0 < self._limit.starts <= len(self.released) - len(self._turns) + len(self._used):
+            return self._used.next_at()
+        return self._opens_at
+
+
+class Limits:
+    """The limits of one dag run."""
+
+    def __init__(self, fold: DagRun) -> None:
+        self._fold = fold
+        self._gates: dict[str, _Gate] = {}
+        self._taken_over_at = -math.inf
+        self._adopted: list[int] = []
+
+    def _gate(self, task: int) -> _Gate | None:
+        """None: no limit holds for the task."""
+        text = self._fold.tasks.shapes[task].limit
+        if text and text not in self._gates:
+            limit = limit_of(text)
+            self._gates[text] = _Gate(limit, max(0.0, self._taken_over_at + limit.period_s))
+        return self._gates.get(text)
+
+    def take_over(self, now: float) -> None:
+        """Another node has owned the run until now."""
+        self._taken_over_at = now
+        for task in self._fold.started_on:
+            self._note_started(task)
+
+    def admit(self, tasks: Sequence[int]) -> list[int]:
+        """Those of these ready tasks that may be queued. The others wait for `release`."""
+        admitted = []
+        for task in tasks:
+            gate = self._gate(task)
+            if gate is None or task in gate.released:
+                admitted.append(task)
+            else:
+                gate.waiting[task] = None
+        return admitted
+
+    def release(self, now: float) -> list[int]:
+        """The waiting tasks for which there is room now."""
+        while self._adopted:
+            self.begin(self._adopted.pop(), now + _ADOPTED_SETTLE_S)
+        tasks = []
+        for gate in self._gates.values():
+            gate.advance(now)
+            while gate.waiting and gate.room_at() <= now:
+                task, _ = gate.waiting.popitem(last=False)
+                if self._fold.is_open(task):
+                    gate.released[task] = None
+                    tasks.append(task)
+        return tasks
+
+    def begin(self, task: int, reached_at: float) -> None:
+        """An attempt has sent `BEGIN`, and will have reached its service at that time."""
+        for gate in self._gates.values():
+            if task in gate.released:
+                gate.begin(task, reached_at)
+
+    def note(self, *entries: Entry) -> None:
+        """The fold has applied these entries."""
+        for each in expand_packs(entries):
+            if isinstance(each, TaskStarted):
+                self._note_started(each.task)
+            elif isinstance(each, TaskEnded) and (gate := self._gate(each.task)):
+                gate.end(each.task)
+            elif isinstance(each, ValuesLost):
+                self._withdraw()
+
+    def _note_started(self, task: int) -> None:
+        gate = self._gate(task)
+        if gate is not None and task not in gate.released:
+            gate.waiting.pop(task, None)
+            gate.released[task] = None
+            self._adopted.append(task)
+
+    def _withdraw(self) -> None:
+        """Tasks whose inputs must be made again give up their places, which their parents may need."""
+        for gate in self._gates.values():
+            for task in [*gate.released]:
+                if task not in self._fold.started_on and not self._fold.is_open(task):
+                    gate.end(task)
+
+    def deadline(self) -> float:
+        """When `release` is next due."""
+        return min((gate.room_at() for gate in self._gates.values() if gate.waiting), default=math.inf)
