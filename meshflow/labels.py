@@ -8,12 +8,13 @@ Invariants:
 import dataclasses
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import date, time, timedelta
 from enum import Enum
+from functools import partial
 from itertools import islice
 from numbers import Number
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
@@ -32,6 +33,8 @@ _DEPTH = 2
 _PRINTABLE_TYPES = (Number, date, time, timedelta, UUID, range, slice)
 _SCALAR_TYPES = (*_PRINTABLE_TYPES, str, Enum, os.PathLike)
 
+_BULKY = re.compile(r"^[\[({<]|/|.{25}")
+"""The text of a list, a record, a path, or another long value."""
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~])")
 
 
@@ -59,11 +62,10 @@ def label_of(values: Mapping[str, object], most: int = 80) -> str:
 
 def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
     """A label for each row of equally long columns. What all rows have in common gives way to what differs."""
-    fields = [field for name, cells in columns.items() for field in _fields(name, cells)]
-    if not fields:
+    found = [field for name, cells in columns.items() for field in _fields(name, cells)]
+    if not found:
         return []
-    differing = [field for field in fields if len(set(_texts(field[0], _sample(field[1])))) > 1]
-    fields = (differing or fields)[:_MAX_FIELDS]
+    fields = [(field.name, field.cells()) for field in _by_use(found)[:_MAX_FIELDS]]
     most = min(_ROW_CHARS, _ALL_ROWS_CHARS // max(1, len(fields[0][1])))
     parts = []
     for name, cells in fields:
@@ -76,28 +78,64 @@ def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
 def labels_after(earlier: Sequence[str], own: Sequence[str]) -> list[str]:
     """The labels of rows that are made from the results of rows with the `earlier` labels."""
     most = min(_ROW_CHARS, _ALL_ROWS_CHARS // max(1, len(earlier)))
-    pairs = zip(earlier, own or [""] * len(earlier), strict=False)
-    return [
-        f"{first} {then}" if then and then not in first and len(first + then) < most else first for first, then in pairs
-    ]
+    are_distinct = len(set(earlier)) == len(earlier)
+
+    def label(first: str, then: str) -> str:
+        if not then or f" {then} " in f" {first} ":
+            return first
+        if len(first + then) < most:
+            return f"{first} {then}"
+        return first if are_distinct else _join([then, *first.split(" ")], most)
+
+    return list(map(label, earlier, own or [""] * len(earlier)))
+
+
+class _Field(NamedTuple):
+    """A column, or a field of its records."""
+
+    name: str
+    sample: Sequence[object]
+    cells: Callable[[], Sequence[object]]
 
 
 def _sample(cells: Sequence[object]) -> Sequence[object]:
-    return cells[:: len(cells) // _MAX_COMPARED + 1]
+    """Neighbours too, because even steps may meet the same value of a field that repeats."""
+    return [*cells[:_MAX_COMPARED], *cells[_MAX_COMPARED :: len(cells) // _MAX_COMPARED + 1]]
 
 
-def _fields(name: str, cells: Sequence[object]) -> list[tuple[str, Sequence[object]]]:
-    """A column of records as a column for each of their fields that differ."""
+def _fields(name: str, cells: Sequence[object]) -> list[_Field]:
+    """A column of records as a column for each of their fields."""
     try:
-        sample = [_record(cell) for cell in _sample(cells)]
-        if not sample or not all(sample) or is_secret_name(name):
-            return [(name, cells)]
-        keys = [*islice(sample[0], _MAX_COMPARED)]
-        differing = [key for key in keys if len({_text(each.get(key), key) for each in sample}) > 1]
-        records = [_record(cell) for cell in cells]
-        return [(str(key), [each.get(key) for each in records]) for key in (differing or keys)[:_MAX_FIELDS]]
+        if not is_secret_name(name) and all(sample := [_record(cell) for cell in _sample(cells)]):
+            records = [_record(cell) for cell in cells]
+            return [
+                _Field(str(key), _column(sample, key), partial(_column, records, key))
+                for key in islice(sample[0], _MAX_COMPARED)
+            ]
     except Exception:
-        return [(name, cells)]
+        pass
+    return [_Field(name, _sample(cells), lambda: cells)]
+
+
+def _column(records: Sequence[Mapping[Any, object]], key: object) -> list[object]:
+    return [each.get(key) for each in records]
+
+
+def _by_use(fields: Sequence[_Field]) -> list[_Field]:
+    """The fields that differ: first those without which rows look the same. Short values go before paths and lists."""
+    texts = [_texts(field.name, field.sample) for field in fields]
+    differing = [place for place, own in enumerate(texts) if len(set(own)) > 1]
+    places = sorted(differing or range(len(fields)), key=lambda place: any(map(_BULKY.search, texts[place])))
+
+    def count_distinct(chosen: Sequence[int]) -> int:
+        return len(set(zip(*(texts[place] for place in chosen), strict=False)))
+
+    needed, count = places, count_distinct(places)
+    for place in reversed(places):
+        others = [each for each in needed if each != place]
+        if count_distinct(others) == count:
+            needed = others
+    return [fields[place] for place in dict.fromkeys([*needed, *places])]
 
 
 def _record(value: Any) -> Mapping[Any, object]:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from meshflow.labels import label_of, labels_of, without_colors, without_secrets
+from meshflow.labels import label_of, labels_after, labels_of, without_colors, without_secrets
 
 
 class Point(NamedTuple):
@@ -77,3 +77,26 @@ def test_secrets_are_hidden_by_their_names_and_in_addresses() -> None:
 
 def test_escape_codes_are_removed() -> None:
     assert without_colors("\x1b[1;38;5;2mok\x1b(B\x1b[m \x1b]8;;file:///a\x1b\\a\x1b]8;;\x1b\\\x1b[K") == "ok a"
+
+
+@pytest.mark.parametrize("samples", [2, 49])
+def test_labels_have_the_fields_that_tell_rows_apart(samples: int) -> None:
+    rows = [
+        {
+            "bam": f"aligned/S{n}.bam",
+            "lanes": [n, 1],
+            **dict.fromkeys("abcd", n % 2),
+            "sample": f"S{n}",
+            "contig": contig,
+        }
+        for n in range(2 * samples)
+        for contig in ("chr1", "chr2", "chr3")
+    ]
+    found = labels_of({"row": rows})
+    assert found[-1].startswith(f"sample=S{2 * samples - 1} contig=chr3")
+    assert len(set(found)) == len(rows)
+
+
+def test_own_label_is_kept_if_earlier_ones_are_the_same() -> None:
+    earlier = [f"sample=S1 note={'x' * 45}"] * 2
+    assert labels_after(earlier, ["contig=1", "contig=2"]) == ["contig=1 sample=S1 …", "contig=2 sample=S1 …"]
