@@ -17,7 +17,7 @@ file_option = click.option(
     "--output-file",
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
     metavar="FILE",
-    help="Write the result to a file: .csv, .json, .npy, .npz, .parquet, .png, .pkl, ...",
+    help="Write the result to a file: .csv, .xlsx, .json, .npy, .npz, .parquet, .png, .pkl, ...",
 )
 
 
@@ -44,7 +44,7 @@ def write_result(value: Any, path: Path) -> None:
     Raises:
         UsageError: see `exports.save`.
     """
-    from meshflow.session.runs.exports import save
+    from meshflow.session.runs.exports import format_of, misread_in_csv, save
     from meshflow.session.runs.return_values import file_for, user_data
 
     value = file_for(value, path) or user_data(value)
@@ -55,6 +55,9 @@ def write_result(value: Any, path: Path) -> None:
             problem.hint = f"`meshflow result --key KEY` chooses one of its entries: {list_names(labels(value))}"
         raise
     hint(f"{path}  ({size(path.stat().st_size)})")
+    if format_of(path) in ("csv", "tsv") and (misread := misread_in_csv(value)):
+        workbook = path.with_suffix(".xlsx")
+        hint(f"warning: the file is exact, but a spreadsheet would {misread}; for a spreadsheet, use -O {workbook}")
 
 
 def list_names(names: Sequence[str], limit: int = 20) -> str:

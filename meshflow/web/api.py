@@ -305,7 +305,7 @@ ENDPOINTS = (
     Endpoint("GET", "/runs/{run}/lines", _lines, "All lines that tasks printed, as server-sent events.",
              {"follow": "1: until the run ends", **_OF_OUTPUT}, media=_EVENTS),
     Endpoint("GET", "/runs/{run}/download", _download, "A result, a part of one, a file or a notebook, whole.",
-             {"task": "DAG/NAME of a task; without it, the result of the run", "format": "csv, json, npy, png, ...",
+             {"task": "DAG/NAME of a task; without it, the result of the run", "format": "csv, xlsx, json, png, ...",
               "part": "positions in the value, as in `downloads` of /made", "file": "the key of a file of the task",
               "notebook": "1: the executed notebook of the task", "document": "1: the document of the run"},
              media="application/octet-stream"),

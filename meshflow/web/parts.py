@@ -23,7 +23,7 @@ from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
-from meshflow.session.runs.exports import as_array, image_bytes, image_format
+from meshflow.session.runs.exports import as_array, image_bytes, image_format, misread_in_csv
 from meshflow.session.runs.return_values import size_bytes
 from meshflow.views.result_text import as_line
 
@@ -34,6 +34,7 @@ and `total`. `downloads` lists the files with its whole value."""
 MAX_BYTES = 4 * 1024 * 1024
 """Larger pictures and files are only named."""
 
+_TABLE_FORMATS = ("csv", "xlsx")
 _MAX_ROWS = 200
 _MAX_COLUMNS = 40
 _MAX_PARTS = 50
@@ -55,7 +56,13 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     positions that lead to the value, for `inner_value`."""
 
     def with_downloads(part: Part, *formats: str) -> Part:
-        return part | {"downloads": links(value, name, at, formats)} if links and formats else part
+        if not links or not formats:
+            return part
+        downloads = links(value, name, at, formats)
+        for each in downloads:
+            if each["format"] == "csv" and _is_misread(value):
+                each["warning"] = "a spreadsheet would change cells of the csv, but not of the xlsx"
+        return part | {"downloads": downloads}
 
     if form := _browser_format(data := image_bytes(value)):
         return [with_downloads(_picture(data, name) or {}, form)]
@@ -73,7 +80,7 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
                 parts += own
         total = len(rows) + max(0, len(entries) - _MAX_ROWS)
         is_flat = all(each is None or isinstance(each, str | int | float) for each in entries.values())
-        fields = [with_downloads(_rows(name, [], rows, total), *["csv"] * is_flat, "json")] if rows else []
+        fields = [with_downloads(_rows(name, [], rows, total), *_TABLE_FORMATS * is_flat, "json")] if rows else []
         return fields + _limit_parts(parts)
     if isinstance(value, list | tuple) and value and len(at) < _MAX_DEPTH and _has_own_part(value[0]):
         visible = enumerate(value[:_MAX_PARTS])
@@ -125,6 +132,14 @@ def _text(value: Any) -> str:
         return str(as_array(value) if is_tensor and numpy and not value.is_sparse else value)
 
 
+def _is_misread(value: Any) -> bool:
+    """Of a large table, only the rows that are shown are searched. No cell is named, for it may be a secret."""
+    try:
+        return bool(misread_in_csv(value if size_bytes(value) <= _MAX_OPENED_BYTES else value[:_MAX_ROWS]))
+    except Exception:  # The download says why it is no table.
+        return False
+
+
 def _has_own_part(value: Any) -> bool:
     return hasattr(value, "columns") or bool(_browser_format(image_bytes(value)))
 
@@ -134,14 +149,14 @@ def _formats(value: Any) -> list[str]:
     if isinstance(value, str):
         return ["txt"]
     if library_of(value) in ("pandas", "polars", "pyarrow"):
-        return ["csv", "json"]
+        return [*_TABLE_FORMATS, "json"]
     if hasattr(value, "ndim") and hasattr(value, "tolist"):
         is_plain = type(value).__name__ in ("ndarray", "Tensor") and str(value.dtype) != "object"
-        return [*["csv"] * (value.ndim <= 2 and not hasattr(value, "units")), *["npy"] * is_plain, "json"]
+        return [*_TABLE_FORMATS * (value.ndim <= 2 and not hasattr(value, "units")), *["npy"] * is_plain, "json"]
     if isinstance(value, list | tuple):
         rows = value[:_MAX_ROWS]
         is_ragged = len({len(row) if type(row) in (list, tuple) else -1 for row in rows}) > 1
-        return ["json"] if is_ragged else ["csv", "json"]
+        return ["json"] if is_ragged else [*_TABLE_FORMATS, "json"]
     return ["json"]
 
 

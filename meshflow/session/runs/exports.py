@@ -24,6 +24,7 @@ from typing import Any, BinaryIO
 
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, table_of
+from meshflow.session.runs.spreadsheets import find_misread, write_workbook
 from meshflow.strict_json import dumps
 from meshflow.volumes.file_ref import FileRef
 
@@ -102,7 +103,7 @@ def copy_file(source: FileRef, file: BinaryIO) -> None:
 
 
 def _is_verbatim(value: bytes | str, form: str) -> bool:
-    magic = {"npy": b"\x93NUMPY", "npz": b"PK", "parquet": b"PAR1"}.get(form)
+    magic = {"npy": b"\x93NUMPY", "npz": b"PK", "xlsx": b"PK", "parquet": b"PAR1"}.get(form)
     return magic is None or (isinstance(value, bytes) and value.startswith(magic))
 
 
@@ -172,17 +173,35 @@ def _table_from_mapping(plain: dict[str, Any]) -> Table:
     raise ValueError("its entries are neither single values, nor rows, nor columns of one length")
 
 
-def _write_csv(delimiter: str, value: Any, file: BinaryIO) -> None:
+def _flat_table(value: Any) -> Table:
+    """The value as columns of single values. Lists and dictionaries in cells are JSON."""
     table = as_table(value)
     columns = [
         [dumps(cell) if isinstance(cell, list | dict) else cell for cell in jsonable(column, is_exact=True)]
         for column in table.columns
     ]
+    return Table(table.names, columns)
+
+
+def misread_in_csv(value: Any) -> str:
+    """What a spreadsheet would do to a cell of the value as CSV, such as `take '007' for a number`; empty: nothing, or
+    it is no table that we write."""
+    if isinstance(value, str | bytes | FileRef) or getattr(getattr(value, "dtype", None), "kind", "") == "f":
+        return ""
+    return find_misread(_flat_table(value))
+
+
+def _write_xlsx(value: Any, file: BinaryIO) -> None:
+    write_workbook(_flat_table(value), file)
+
+
+def _write_csv(delimiter: str, value: Any, file: BinaryIO) -> None:
+    table = _flat_table(value)
     text = io.TextIOWrapper(file, "utf-8", "surrogateescape", newline="")
     try:
         writer = csv.writer(text, delimiter=delimiter)
         writer.writerows([table.names] if table.names else [])
-        writer.writerows(zip(*columns, strict=True))
+        writer.writerows(zip(*table.columns, strict=True))
     finally:
         text.detach()
 
@@ -382,6 +401,7 @@ def _write_text(value: Any, file: BinaryIO) -> None:
 _WRITERS: dict[str, Callable[[Any, BinaryIO], None]] = {
     "csv": partial(_write_csv, ","),
     "tsv": partial(_write_csv, "\t"),
+    "xlsx": _write_xlsx,
     "json": _write_json,
     "npy": _write_npy,
     "npz": _write_npz,

@@ -192,7 +192,8 @@ function coloured(text) {
   });
 }
 
-const downloads = (items = []) => items.length ? h("span", { class: "downloads" }, items.map(each => h("a", { href: each.url, download: each.name, title: `Download ${each.name}`, "aria-label": `Download ${each.name}` }, each.format))) : null;
+const downloads = (items = []) => items.length ? h("span", { class: "downloads" }, items.map(each => h("a", { href: each.url, download: each.name, title: `Download ${each.name}`, "aria-label": `Download ${each.name}` }, each.format)),
+  items.filter(each => each.warning).map(each => h("span", { class: "soft" }, each.warning))) : null;
 
 function why(reason) {
   return h("div", { class: "why" },
