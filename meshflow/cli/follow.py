@@ -19,6 +19,7 @@ from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of
 from meshflow.views.output import Line
 from meshflow.views.references import WaitTimeout
+from meshflow.views.work import work_of
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -128,4 +129,4 @@ def _show_end(client: "Client", run: "RunHandle", output: str) -> None:
     if output == "json":
         print_json(run_document(run.record, client.mesh.node_name))
     else:
-        hint(f"{run.name} {run.state.value}" + (f": {run.reason}" if run.reason else ""))
+        hint(f"{run.name} {run.state.value} ({work_of(run.view())})" + (f": {run.reason}" if run.reason else ""))

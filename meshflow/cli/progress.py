@@ -3,16 +3,22 @@
 The output of tasks goes to `out`, everything else to `err`. On a terminal, some lines at the bottom are redrawn, with
 the state of the run or the progress bars of tasks. Elsewhere each event is a separate line, and waiting times and
 progress bars are reported after some seconds, then less and less often.
+
+Only work is shown (`views/work.py`). Whether a task is kept is known at its end, so the start of one that may be kept
+is held back until it ends, prints, or takes long. Tasks that were not started share a line.
 """
 
 import os
+import re
 import time
 from collections.abc import Callable, Sequence
 from functools import cache
+from itertools import groupby
 from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.base import echo
 from meshflow.cli.output import colored, one_line, seconds
+from meshflow.cli.results import list_names
 from meshflow.core.reasons import Reason, sentences
 from meshflow.core.run import notes
 from meshflow.queue.const import JobType
@@ -23,12 +29,19 @@ from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
 from meshflow.views.run import RunView
+from meshflow.views.work import Shapes, is_kept, work_of
 
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer
 
 _SILENCE_S = 2.0
 """Longer waits are explained, because users begin to wonder."""
+
+_CHECK_S = 10.0
+"""A task that may be kept is taken to work after this time; after `_SILENCE_S` if another one has worked."""
+
+_MAX_NAMED = 3
+_NOT_STARTED = "not started: "
 
 _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
@@ -79,40 +92,80 @@ class Progress:
         self._unwritten: list[str] = []
         self._footer: Footer | None = None
         self._draw_at = started_at + _FIRST_DRAW_S
-        self._printed_ends: set[tuple[str, str]] = set()
-        """The ended tasks that were printed, by the names of their dag runs and their own."""
+        self._done: set[tuple[str, str]] = set()
+        """The tasks that are done up to the latest event, by the names of their dag runs and their own."""
+        self._shapes = Shapes(view)
+        self._held: dict[tuple[str, str], tuple[JobEvent, float]] = {}
+        """The starts that are held back, with their times."""
+        self._hold_s = _CHECK_S
 
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
         program that reads them."""
-        for update in updates:
-            self._show(update, now)
+        for cause, group in groupby(updates, _why_not_started):
+            if cause:
+                self._show_unstarted([each for each in group if isinstance(each, JobEvent)], cause, now)
+            else:
+                for update in group:
+                    self._show(update, now)
         self._flush()
 
     def _show(self, update: RunUpdate, now: float) -> None:
-        self.clear()
         if isinstance(update, Line):
+            self._release((update.dag, update.task))
+            self.clear()
             self._flush()
             echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
-            return
-        if update.word == "started":
-            self._printed_ends.discard((update.dag, update.name))  # It runs once more, because its result was lost.
-        if (
-            update.type == JobType.Task
-            and update.word in _PRINTED_EVENTS
-            and not (self._is_live and update.word == "started")
-        ):
-            self._add(f"{self._task(update)} {self._outcome(update)}{self._count(update)}", now)
-            if traceback := update.reason.partition("\n")[2]:
-                self._flush()
-                echo(traceback, file=self._err)
+        elif update.type == JobType.Task and update.word in _PRINTED_EVENTS:
+            self._show_task(update, now)
         elif update.word in ("lost", "noted") and not any(each in update.reason for each in fit_check.told):
             self._print(f"{update.type} {update.name} {self._outcome(update)}", now)
+
+    def _show_task(self, event: JobEvent, now: float) -> None:
+        key = (event.dag, event.name)
+        shape, is_work = self._shapes.find(*key)
+        if event.word == "started":
+            self._done.discard(key)  # It runs once more, because its result was lost.
+            if self._is_live:
+                return
+            self._held[key] = (event, now)
+            if is_work and not (shape.has_files or shape.has_cache):
+                self._release(key)
+            return
+        count = self._count(event)
+        if event.word in ("succeeded", "skipped") and (not is_work or is_kept(event.reason)):
+            self._held.pop(key, None)
+            self._printed_at = now
+            return
+        if event.word != "noted":
+            self._release(key)
+        self._add(f"{self._task(event)} {self._outcome(event)}{count}", now)
+        if traceback := event.reason.partition("\n")[2]:
+            self._flush()
+            echo(traceback, file=self._err)
+
+    def _release(self, key: tuple[str, str]) -> None:
+        """Print the start of this task, if it is held back."""
+        if key in self._held:
+            event, at = self._held.pop(key)
+            self._hold_s = _SILENCE_S
+            self._add(f"{self._task(event)} {self._outcome(event)}", at)
+
+    def _show_unstarted(self, events: Sequence[JobEvent], cause: str, now: float) -> None:
+        names = [
+            f"{each.dag}/{each.name}" for each in events if not self._shapes.find(each.dag, each.name)[0].is_builtin
+        ]
+        if names:
+            self._add(f"{list_names(names, _MAX_NAMED)} {_NOT_STARTED}{cause}", now)
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
         """Update the lines at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
         the current progress bars of tasks."""
         bar_lines = [f"{self._label(bar)} | {bar.text}" for bar in bars if bar.text.strip()]
+        for key in [key for key, (_, at) in self._held.items() if now - at >= self._hold_s]:
+            self._release(key)
+            self._printed_at = now
+        self._flush()
         if self._is_live:
             if now >= self._draw_at:
                 self._draw_at = now + max(_REDRAW_S, _REDRAW_TASK_S * self._view.task_count)
@@ -121,7 +174,7 @@ class Progress:
             if now >= self._bar_at:
                 self._bar_at, self._bar_s = now + self._bar_s, 2 * self._bar_s
                 echo("\n".join(bar_lines), file=self._err)
-        elif now - self._printed_at >= self._silence_s:
+        elif now - self._printed_at >= self._silence_s and not self._held:
             self._silence_s *= 2
             self._print(self.summary(now), now)
 
@@ -152,7 +205,6 @@ class Progress:
         if bool(problem) == bool(self._problem):
             return
         self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
-        self.clear()
         self._print(self._problem or "the mesh answers again", now)
 
     def finish(self, now: float) -> None:
@@ -162,7 +214,10 @@ class Progress:
         for sentence in notes.sentences(view.notes):
             echo(f"note: {sentence}", file=self._err)
         reason = f": {_first_line(view.reason)}" if view.reason else ""
-        counted = f"{view.counts.done}/{view.counts.total} tasks done" if view.counts.total else "no tasks"
+        work = work_of(view)
+        counted = f"{view.counts.done}/{view.counts.total} tasks done ({work})" if view.counts.total else "no tasks"
+        if work.is_needless:
+            counted = str(work)
         echo(
             f"{view.name} {colored(view.state.value)} in {seconds(now - self._started_at)}, {counted}{reason}",
             file=self._err,
@@ -186,12 +241,12 @@ class Progress:
 
     def _count(self, event: JobEvent) -> str:
         """The number of tasks that are done up to this event. The view may contain later ones."""
-        if event.word in ("started", "noted") or event.retry or event.instances:
+        if event.word == "noted" or event.retry or event.instances:
             return ""
         if event.word in ("succeeded", "skipped") or (event.word == "stopped" and event.duration is not None):
-            self._printed_ends.add((event.dag, event.name))
+            self._done.add((event.dag, event.name))
         counts = self._view.counts
-        return f"  [{min(counts.done, self._view.reused + len(self._printed_ends))}/{counts.total}]"
+        return f"  [{min(counts.done, self._view.reused + len(self._done))}/{counts.total}]"
 
     def _label(self, line: Line) -> str:
         return line.task if len(self._view.dags) < 2 and not line.flow else line.place
@@ -202,8 +257,6 @@ class Progress:
         )
 
     def _outcome(self, event: JobEvent) -> str:
-        if event.instances:
-            return f"split into {event.instances} {'instance' if event.instances == 1 else 'instances'}"
         word = _WORDS.get(event.word, event.word)
         text = colored(word) if self._is_terminal else word
         if event.hostname and event.word not in ("skipped", "noted"):
@@ -220,7 +273,8 @@ class Progress:
         self._flush()
 
     def _add(self, text: str, now: float) -> None:
-        self._printed_at = now
+        self.clear()
+        self._printed_at = max(self._printed_at, now)
         line = f"{now - self._started_at:8.3f} s  {text}"
         if self._is_terminal or not line.isprintable():
             self._flush()
@@ -233,6 +287,13 @@ class Progress:
             text, self._unwritten = "".join(self._unwritten), []
             self._err.write(text)
             self._err.flush()
+
+
+def _why_not_started(update: RunUpdate) -> str:
+    """The cause, without the error that was printed with the failed task; empty: it is another update."""
+    if isinstance(update, Line) or update.type != JobType.Task or not update.reason.startswith(_NOT_STARTED):
+        return ""
+    return re.sub(r"^(task .*? (failed|aborted)): .*", r"\1", update.reason.removeprefix(_NOT_STARTED))
 
 
 def _first_line(reason: str) -> str:

@@ -1,6 +1,6 @@
 """The result of `meshflow run`, whose store is removed at the end of the command.
 
-Invariant: a result is printed whole, or it is written to a file.
+Invariant: a result is printed whole, or it is written to a file. Only the rows of steps are left out, if nothing ran.
 """
 
 import os
@@ -21,6 +21,7 @@ from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_results, size_bytes, user_data
 from meshflow.sources.import_guard import redirect_output
+from meshflow.views.work import work_of
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs
 
@@ -49,13 +50,14 @@ def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: 
 
 def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
     missing: list[str] = []
+    is_brief = output == "text" and path is None and work_of(view).is_needless
     with redirect_output():  # Modules of users may print when they are imported.
-        results = final_results(run, view, missing)
+        results = final_results(run, view, missing, with_rows=not is_brief)
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
         hint(f"warning: the large result of {missing[0]}{more} was not kept; persist=True on a task keeps it")
     is_complete = view.state is State.COMPLETED
-    if output == "text":
+    if output == "text" and not is_brief:
         _list_files(results)
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1

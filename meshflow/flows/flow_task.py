@@ -64,6 +64,7 @@ class FlowTask(BaseTask):
     """Runs a flow as a separate run. The result is the id of this run."""
 
     _job_role = "builtin"
+    _starts_run = True
 
     def __init__(self, plan: Plan, step: Step, flow: ShippedFlow) -> None:
         super().__init__(step.flow)

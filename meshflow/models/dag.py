@@ -164,10 +164,7 @@ class Dag:
         shapes: list[TaskSpec] = []
         for indices, task, fingerprint in zip(rows, tasks, found, strict=True):
             options, index = task.job_options, indices[0]
-            if task.runs_always and task.splits is not None:
-                raise UsageError(
-                    f"task {names[index]!r} has always=True, and so cannot be mapped; give the whole list to one task"
-                )
+            _check_always(task, names[index])
             task._warn_of_mistakes()
             is_result = task.returns_result and (index not in used or names[index] == result)
             shape = TaskSpec(
@@ -196,6 +193,8 @@ class Dag:
                 row_count=task._count_rows(),
                 resumes=task._job_resumes,
                 limit=task._job_limit,
+                is_builtin=task._job_role == "builtin" and not task._starts_run,
+                has_cache=bool(options.cache),
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
@@ -284,6 +283,11 @@ def _explained(spec: DagSpec, found: Sequence[Fingerprint], fingerprints: Finger
     if former:  # Then no task may have the whole context.
         ingredients = {CONTEXT: fingerprints.ingredients, **ingredients}
     return replace(spec, ingredients=ingredients, former_fingerprints=former or None)
+
+
+def _check_always(task: BaseTask, name: str) -> None:
+    if task.runs_always and task.splits is not None:
+        raise UsageError(f"task {name!r} has always=True, and so cannot be mapped; give the whole list to one task")
 
 
 def _needs_code(task: BaseTask) -> str:

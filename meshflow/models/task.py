@@ -127,6 +127,7 @@ class BaseTask:
     _trace: Tracing | None = None
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
+    _starts_run = False
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False

@@ -82,6 +82,10 @@ class TaskSpec(NamedTuple):
     """How often it may go on from its own checkpoint, after a guest has interrupted it."""
     limit: str = ""
     """Its `concurrency` and `rate` (`limits.py`); empty: it has none."""
+    is_builtin: bool = False
+    """Whether it is MeshFlow's own, such as a search for files, and so no work that people are told of."""
+    has_cache: bool = False
+    """Whether it has the option `cache`."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

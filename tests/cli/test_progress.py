@@ -167,7 +167,9 @@ def test_takeover_is_reported(watching: Watching) -> None:
 def test_run_end_is_reported_with_reason(watching: Watching) -> None:
     watching.happen(batch(RUN, 1, RunEnded(State.FAILED, "task 'put' failed: boom")), 2.0)
     watching.progress.finish(2.5)
-    assert watching.err.getvalue().endswith("simple failed in 2.500 s, 0/2 tasks done: task 'put' failed: boom\n")
+    assert watching.err.getvalue().endswith(
+        "simple failed in 2.500 s, 0/2 tasks done (0 ran, 0 kept): task 'put' failed: boom\n"
+    )
 
 
 def test_mesh_outage_and_recovery_are_reported(watching: Watching) -> None:
@@ -209,3 +211,53 @@ def test_summary_names_first_tasks_and_counts_the_rest(watching: Watching) -> No
     dag = watching.view.dags["main_dag:1"]
     dag.tasks = dag.tasks[:1] * 5
     assert "each of 5 tasks (put, put, put and 2 more) waits for a slot" in watching.progress.summary(1.0)
+
+
+KEPT = replace(END, reason="cached: from run 1")
+
+
+def redefine(watching: Watching, **fields: object) -> None:
+    """Give both tasks these fields."""
+    spec = DEFINITION.spec
+    watching.view.dags["main_dag:1"].define(replace(spec, tasks=tuple(each._replace(**fields) for each in spec.tasks)))
+
+
+@pytest.mark.parametrize("field", ["has_files", "has_cache"])
+def test_run_with_nothing_to_do_is_one_line(watching: Watching, field: str) -> None:
+    redefine(watching, **{field: True})
+    watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER)), 0.2)
+    watching.progress.tick(5.0)
+    watching.happen(batch(DAG, 2, KEPT, TaskStarted(1, 1, 1, WORKER), replace(KEPT, task=1)), 5.5)
+    watching.happen(batch(RUN, 1, RunEnded(State.COMPLETED, "")), 6.0)
+    watching.progress.finish(6.0)
+    assert watching.err.getvalue() == "simple completed in 6.000 s, nothing to do, 2 tasks kept\n"
+
+
+def test_step_that_works_is_shown_and_counted_beside_kept_one(watching: Watching) -> None:
+    redefine(watching, has_files=True)
+    watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), KEPT, TaskStarted(1, 1, 1, WORKER)), 0.2)
+    watching.progress.tick(11.0)
+    assert watching.err.getvalue().endswith(" started on bob\n")
+    watching.happen(batch(DAG, 2, replace(END, task=1)), 12.0)
+    watching.progress.finish(12.0)
+    _, end, last = watching.err.getvalue().splitlines()
+    assert end.endswith("[2/2]")
+    assert last.endswith("2/2 tasks done (1 ran, 1 kept)")
+
+
+def test_builtin_task_is_shown_only_if_it_fails(watching: Watching) -> None:
+    redefine(watching, is_builtin=True)
+    watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), END), 0.2)
+    assert watching.err.getvalue() == ""
+    watching.happen(batch(DAG, 2, replace(END, task=1, state=State.FAILED, reason="no such sheet")), 0.3)
+    watching.progress.finish(1.0)
+    assert "no such sheet" in watching.err.getvalue()
+    assert "(0 ran, 0 kept)" in watching.err.getvalue()
+
+
+def test_tasks_that_did_not_start_share_a_line_without_the_error(watching: Watching) -> None:
+    ends = [TaskEnded(each, 0, State.STOPPED, reason="not started: task 'a' failed: boom") for each in (0, 1)]
+    watching.progress.show_all(watching.view.apply(batch(DAG, 1, *ends)), 0.5)
+    [line] = watching.err.getvalue().splitlines()
+    assert line.count("main_dag:1/") == 2
+    assert line.endswith(" not started: task 'a' failed")

@@ -96,7 +96,7 @@ def test_submit_works_from_any_folder(mesh: RealMesh, tmp_path: Path) -> None:
 def test_wait_for_completed_run_exits_0(mesh: RealMesh) -> None:
     """And says so on stderr."""
     result = mesh.cli("submit", "simple", "--wait")
-    assert (result.returncode, result.stderr.splitlines()[-1]) == (0, "simple completed")
+    assert (result.returncode, result.stderr.splitlines()[-1]) == (0, "simple completed (2 ran, 0 kept)")
 
 
 def test_wait_for_failed_run_exits_3_with_reason(mesh: RealMesh) -> None:

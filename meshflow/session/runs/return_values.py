@@ -3,6 +3,7 @@
 import re
 import sys
 from collections.abc import Iterator, Mapping
+from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +20,7 @@ from meshflow.session.runs.results import Pickle, available_results, failure_of,
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.output_files import find_outputs, without_files
+from meshflow.volumes.output_files import find_outputs, outputs_of, without_files
 
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
@@ -98,23 +99,28 @@ def size_bytes(value: Any, depth: int = 3) -> int:
 
 
 @rarely_collected
-def final_results(run: RunHandle, view: "RunView", missing: list[str] | None = None) -> dict[str, Any]:
+def final_results(
+    run: RunHandle, view: "RunView", missing: list[str] | None = None, *, with_rows: bool = True
+) -> dict[str, Any]:
     """By task, the result of each dag run, or those of its last tasks (`_final_tasks`). Tasks that have returned
     nothing are left out. Of a mapped task that has not completed, the completed instances are listed. The task of a
     flow stands for the results of that flow. `missing` gets the names of tasks whose large results were not kept.
+    Without `with_rows`, steps that return the rows with their files have empty data.
 
     Raises:
         MeshflowError: the result of a completed dag run is gone, or one cannot be unpickled here.
     """
     found: dict[str, Any] = {}
     for dag in view.dags.values():
-        read = _flow_results if run.record.has_parts else _task_results
+        read = _flow_results if run.record.has_parts else partial(_task_results, with_rows=with_rows)
         for name, value in read(run, view, dag, [] if missing is None else missing):
             found[name if len(view.dags) == 1 else f"{dag.name}/{name}"] = value
     return found
 
 
-def _task_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:
+def _task_results(
+    run: RunHandle, view: "RunView", dag: "DagView", missing: list[str], *, with_rows: bool
+) -> Iterator[tuple[str, Any]]:
     tasks = [each for task in _final_tasks(dag) for each in _completed(dag, task)]
     names = {each.name for task in tasks for each in _instances(dag, task)}
     ask, mesh, loader = run.session.ask, run.session.mesh, _Loader()
@@ -133,10 +139,25 @@ def _task_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list
                 raise NotFound(f"the result of task {task.name!r} of run {run.id} no longer exists")
             continue
         loaded = [loader.load(each) for each in own if each is not None]
-        if task.instances is None:
+        if not with_rows and all(map(_is_row, loaded, _instances(dag, task))):
+            yield task.name, MultiTaskData()
+        elif task.instances is None:
             yield from [] if loaded[0] is None else [(task.name, value_of(loaded[0]))]
         elif not loaded or any(data is not None for data in loaded):
             yield task.name, [None if data is None else returned_by(data) for data in loaded]
+
+
+def _is_row(data: MultiTaskData | None, task: "TaskView") -> bool:
+    """Whether the task has returned nothing, or a dictionary that names its output, as steps do by default."""
+    row = None if data is None else value_of(data)
+    if data is None or row is None or isinstance(row, MultiTaskData):
+        return not user_data(row)
+    if not isinstance(row, dict):
+        return False
+    values = [each for value in row.values() for each in (value if isinstance(value, list) else [value])]
+    paths = {each.rstrip("/") for each in values if isinstance(each, str)}
+    made = [PurePosixPath(file.key) for file in outputs_of(data, task.name)]
+    return any(str(each) in paths for path in made for each in (path, *path.parents))
 
 
 def _flow_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:

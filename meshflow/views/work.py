@@ -1,0 +1,62 @@
+"""Which tasks of a run are work. Splits and MeshFlow's own tasks are not, and a kept task has done none."""
+
+from typing import NamedTuple
+
+from meshflow.protocol.graph import Tasks, TaskSpec
+from meshflow.protocol.records import State
+from meshflow.views.run import RunView
+
+
+def is_kept(reason: str) -> bool:
+    """Whether a task that has completed with this reason has used an earlier result."""
+    return reason.startswith("cached")
+
+
+class Work(NamedTuple):
+    """The number of tasks that ran, with whatever end, and of those that were kept, also from a retried run."""
+
+    ran: int
+    kept: int
+    is_needless: bool
+    """Whether the run has completed with kept tasks alone."""
+
+    def __str__(self) -> str:
+        if self.is_needless:
+            return f"nothing to do, {self.kept} {'task' if self.kept == 1 else 'tasks'} kept"
+        return f"{self.ran} ran, {self.kept} kept"
+
+
+def work_of(view: RunView) -> Work:
+    """That of a run so far."""
+    ran = kept = 0
+    for dag in view.dags.values():
+        for own, shape in zip(dag.tasks, Tasks.of(dag.spec.tasks).shapes if dag.spec else (), strict=False):
+            if shape.is_builtin:
+                continue
+            for task in [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]:
+                if task.state is State.COMPLETED and (task.is_reused or is_kept(task.reason)):
+                    kept += 1
+                elif task.attempt and not task.is_reused:
+                    ran += 1
+    return Work(ran, kept, view.state is State.COMPLETED and kept > 0 and not ran)
+
+
+class Shapes:
+    """Finds the definitions of the tasks that events name."""
+
+    def __init__(self, view: RunView) -> None:
+        self._view = view
+        self._by_dag: dict[str, dict[str, TaskSpec]] = {}
+
+    def find(self, dag: str, task: str) -> tuple[TaskSpec, bool]:
+        """The definition of a task, or of the mapped task of an instance, and whether the task is work."""
+        if dag not in self._by_dag:
+            spec = self._view.dags[dag].spec
+            assert spec is not None, dag
+            tasks = Tasks.of(spec.tasks)
+            self._by_dag[dag] = dict(zip(tasks.names, tasks.shapes, strict=True))
+        shapes = self._by_dag[dag]
+        if task in shapes:
+            return shapes[task], not shapes[task].is_builtin and shapes[task].splits is None
+        shape = shapes[task.rpartition("[")[0]]
+        return shape, not shape.is_builtin

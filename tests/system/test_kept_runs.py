@@ -1,0 +1,44 @@
+"""What the commands print of a run whose steps are kept."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.system.real_mesh import RealMesh
+
+pytestmark = pytest.mark.system
+
+PIPE = """
+from meshflow import find_files, task, workflow
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume
+
+copy = ShellTask("copy", "cp $raw $out", inputs={"raw": "raw/$n.txt"}, outputs={"out": "out/$n.txt"}, cache=True)
+
+@task(inputs={"raw": "raw/a.txt"}, cache=True)
+def measure(raw):
+    return {"size": len(open(raw).read())}
+
+@workflow(volume=Volume("lab", FOLDER))
+def pipe(measures: bool = False):
+    copy.map(find_files("raw/$n.txt"))
+    if measures:
+        measure()
+"""
+
+
+def test_kept_steps_print_no_rows_but_their_own_results(mesh: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "lab/raw").mkdir(parents=True)
+    for name in "ab":
+        (tmp_path / f"lab/raw/{name}.txt").write_text("123")
+    mesh.write("pipe.py", PIPE.replace("FOLDER", repr(str(tmp_path / "lab"))))
+    first = mesh.cli("run", "pipe.py", "measures=true")
+    assert first.stderr.endswith("(3 ran, 0 kept)\n")
+    assert "out/a.txt" in first.stdout
+
+    second = mesh.cli("run", "pipe.py")
+    assert second.stdout == ""
+    assert re.search(r"pipe completed in .*, nothing to do, 2 tasks kept\n$", second.stderr)
+    assert "started" not in second.stderr
+    assert mesh.cli("run", "pipe.py", "measures=true").stdout.split() == ["measure", "size", "3"]
