@@ -81,6 +81,11 @@ def _rate(value: object) -> tuple[int, float]:
     return int(starts), period_s
 
 
+def _patterns(value: object) -> tuple[str, ...]:
+    listed = value if isinstance(value, list | tuple) else [value]
+    return tuple(map(_text, listed))
+
+
 def _of_files(value: object) -> object:
     """The step reads it, because this layer knows no files."""
     return value
@@ -132,6 +137,7 @@ OPTIONS = {
     "outputs": Option(_of_files, (), For.STEPS),
     "log": Option(_of_files, None, For.STEPS),
     "volume": Option(_of_files, None, For.STEPS | For.WORKFLOWS),
+    "scratch": Option(_patterns, None, For.STEPS | For.WORKFLOWS),
     "copy_inputs": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "trace": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "strict": Option(_flag, None, For.STEPS | For.WORKFLOWS),

@@ -212,6 +212,8 @@ class Wiring:
         """The last step with each output (`step_writers.py`)."""
         self.rivals: set[str] = set()
         """The steps whose rows decide whether they write the same file as another, in no order."""
+        self.has_optional = False
+        """Whether a step has an optional output."""
         self.checked_rivals: set[tuple[str, ...]] = set()
         """Those that are checked together by a step that reads their files."""
         self.make_check: Callable[[Wiring], tuple[BaseTask, Sequence[str]] | None] | None = None

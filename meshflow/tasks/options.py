@@ -53,6 +53,7 @@ class StepOptions(TaskOptions, total=False):
     log: str | None
     volume: Volume | None
     copy_inputs: bool
+    scratch: Sequence[str]
     trace: bool
     strict: bool
 

@@ -30,7 +30,7 @@ from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import EmptyValue, FileName, anchored, parse_name, parse_names
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
-from meshflow.tasks.output_marks import TEMP, names_marked
+from meshflow.tasks.output_marks import TEMP, OptionalOutputs, names_marked, optional_outputs, refuse_marks
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
 from meshflow.tasks.step_log import Log, writing_log
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
 _NOT_FINGERPRINTED = (
-    *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary"),
+    *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary", "_scratch"),
     *("_earlier_written", "_earlier_read", "_earlier_logs"),
 )
 
@@ -79,6 +79,8 @@ class Step(CallableStep):
 
     _log: Log | None = None
     _copy_inputs = True
+    _optional: OptionalOutputs | None = None
+    _scratch: Sequence[str] = ()
     _strict: bool | None = None
     _temporary: tuple[str, ...] = ()
     """Those of its outputs, as they are written, that are marked with `temp`."""
@@ -108,6 +110,7 @@ class Step(CallableStep):
         log: str | None = None,
         volume: Volume | None = None,
         copy_inputs: bool | None = None,
+        scratch: Sequence[str] | None = None,
         trace: bool | None = None,
         strict: bool | None = None,
         **options: Unpack[TaskOptions],
@@ -127,6 +130,7 @@ class Step(CallableStep):
             log: A file for all that the step prints. It is copied to the volume also if the step fails.
             volume: The volume of the files. Inputs that an earlier step has made are found without it.
             copy_inputs: False: inputs on a folder volume are links, and the step must not change them.
+            scratch: Patterns for the files that it may leave behind without a note, such as `*.tmp` or `work/`.
             trace: Run its programs under `strace`, so that its result depends on all that they open and start. None: as
                 the workflow or the submission says.
             strict: A text for the shell ends at its first failed line. None: as the workflow says; else it goes on.
@@ -140,7 +144,9 @@ class Step(CallableStep):
         self._executor = None if executor is None else self._validate_executor(executor)
         self._own_env: dict[str, str] = {}
         files = {"inputs": inputs, "outputs": outputs, "log": log, "volume": volume, "copy_inputs": copy_inputs}
-        self._set_own_options({"env": env or None, "trace": trace, "strict": strict, **files, **named})
+        self._set_own_options(
+            {"env": env or None, "trace": trace, "scratch": scratch, "strict": strict, **files, **named}
+        )
 
     def _set_task_options(self, name: str, options: TaskOptions) -> None:
         super().__init__(name, **options)
@@ -155,12 +161,16 @@ class Step(CallableStep):
             self._set_env(options["env"] or {})
         if "inputs" in options and (options["inputs"] or self._inputs):
             self._inputs = parse_names(options["inputs"])
+            refuse_marks(self.name, options["inputs"])
             self.declared_inputs = tuple(name.text for name in self._inputs)
         if "outputs" in options and (options["outputs"] or self._outputs):
             self._outputs = parse_names(options["outputs"], are_written=True)
             if (temporary := names_marked(options["outputs"], TEMP)) or self._temporary:
                 self._temporary = temporary
+            if (optional := optional_outputs(options["outputs"])) or self._optional:
+                self._optional = optional
         if "log" in options and (options["log"] is not None or self._log):
+            refuse_marks(self.name, [options["log"]])
             self._log = None if options["log"] is None else Log(parse_name(options["log"], is_written=True))
         if not isinstance(volume := options.get("volume"), Volume | None):
             raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
@@ -239,6 +249,9 @@ class Step(CallableStep):
             self.declared_inputs = tuple(name.text for name in self._inputs)
         if not self._outputs.are_plain:
             self._outputs = self._outputs.anchored(self._volume)
+            for name in self._outputs:
+                if self._volume is not None and not name.placeholders:
+                    name.files({}, self._volume, is_written=True)  # It refuses what is outside.
             if self._temporary:
                 self._temporary = tuple(anchored(text, self._volume) for text in self._temporary)
         if self._log:
@@ -482,12 +495,26 @@ class Step(CallableStep):
         """All its values, as functions and notebooks get them."""
         return Variables({**unspelled(self._vars), **files.paths}, data, store)
 
-    def _staging(self, data: MultiTaskData) -> "Staging":
+    def _optional_keys(self, files: StepFiles) -> set[str]:
+        """Those of its outputs that it need not write."""
+        if self._optional is None:
+            return set()
+        required = [name for at, name in enumerate(self._outputs) if at not in self._optional.places]
+        return {*files.outputs} - {str(key) for name in required for key in files.by_output[name.text]}
+
+    def _staging(self, data: MultiTaskData, optional: Collection[str] = ()) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
         leftovers, storage = self._leftovers(data), None if self._bound is None else self._bound.storage
         return Staging(
-            self.name, self._volume, data, copy_inputs=self._copy_inputs, leftovers=leftovers, storage=storage
+            self.name,
+            self._volume,
+            data,
+            copy_inputs=self._copy_inputs,
+            leftovers=leftovers,
+            storage=storage,
+            optional=optional,
+            scratch=self._scratch,
         )
 
     @contextmanager
@@ -504,7 +531,7 @@ class Step(CallableStep):
             return
         if self._log:
             self._check_volume()
-        staging = self._staging(data)
+        staging = self._staging(data, self._optional_keys(files))
         with staging.folder(files.inputs, files.outputs, report) as folder:
             if files.log is None or self._volume is None:
                 yield folder, None
@@ -622,6 +649,10 @@ class Step(CallableStep):
             from meshflow.volumes import stale_files  # Few steps need it.
 
             stale_files.warn_of_outputs(data, self.name)
+        if not all(outputs.values()):
+            from meshflow.volumes import stale_files
+
+            stale_files.warn_of_unwritten(self._staging(data).storage, self.name, outputs)
         return self._finalize_result(Action(data)).data
 
     def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:

@@ -167,7 +167,8 @@ class CallableStep(Mappable):
         found: Entries = {}
         texts = [anchored(text, self._volume) for name in self._inputs for text in name.patterns(values)]
         for pattern in map(Pattern, texts):
-            for key in earlier.matching(pattern) if pattern.wildcards else pattern.literals:
+            keys = earlier.matching(pattern) if pattern.wildcards else pattern.literals
+            for key in (*keys, *earlier.unwritten(pattern)):
                 files, is_complete = earlier.find(key)
                 whole = {key: tuple(files.values())} if is_complete else {own: (file,) for own, file in files.items()}
                 found |= {(0, "", own): each for own, each in whole.items()}
@@ -226,6 +227,8 @@ class CallableStep(Mappable):
         result = {name: data[name] for name in self.result_names if name in data}
         bound.results = dict(result) if self.job_options.cache else {}
         paths = {} if bound.files is None else bound.files.output_paths
+        if unwritten := {key for (_, _, key), files in own.items() if not files}:
+            paths = {label: _without(path, unwritten) for label, path in paths.items()}
         outputs = [name.text for name in self._outputs] if bound.files is None else bound.files.outputs
         is_done = len(result) == len(self.result_names) and bool(own or {*outputs} <= {ALL})
         if is_done and not self._lacks_row(self._row) and result.get(RETURNED, (None,))[0] is None:
@@ -272,6 +275,12 @@ def _with_files(cells: tuple[Any, ...], files: Entries) -> tuple[Any, ...]:
 
 def _without_files(cell: Any) -> Any:
     return dict(cell) if type(cell) is RowWithFiles else list(cell) if type(cell) is RowsWithFiles else cell
+
+
+def _without(path: str | list[str], unwritten: Collection[str]) -> str | list[str]:
+    if isinstance(path, list):
+        return [each for each in path if each not in unwritten]
+    return [] if path in unwritten else path
 
 
 def _pick(value: Any, name: str) -> Any:

@@ -243,6 +243,10 @@ class FileSearch:
             f"{start}: {self._volume.url.rstrip('/')}/{folder} {f'has {format_keys(names)}' if names else 'is empty'}"
         )
 
+    def is_optional(self, pattern: Pattern) -> bool:
+        """Whether an optional output would fit, if it had been written."""
+        return bool(self._earlier.unwritten(pattern))
+
     def is_written(self, key: str) -> bool:
         """Whether it fits one of the outputs."""
         return _covers(self._written, key) or _covers(self._own, key)
@@ -355,7 +359,7 @@ def _matches(task: str, patterns: Sequence[str], search: FileSearch, may_be_empt
     found: dict[str, None] = {}
     for pattern in map(Pattern, patterns):
         keys = search.find(pattern)
-        if not keys and not may_be_empty:
+        if not keys and not may_be_empty and not search.is_optional(pattern):
             raise MissingFile(f"task {task!r} was not started: {search.nothing_found(pattern)}")
         found |= dict.fromkeys(keys)
     return list(found)

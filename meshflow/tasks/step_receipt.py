@@ -88,7 +88,7 @@ class StepReceipt:
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
         if step._bound is not None and access is Access.FULL and self.storage.folder is not None:
             step._bound.storage = self.storage
-        self._log = files.log
+        self._log, self._optional = files.log, step._optional_keys(files)
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
@@ -231,13 +231,35 @@ class StepReceipt:
         for name in self._outputs:
             keys = self.storage.keys_below(name) if is_tree(name) else [name]
             states = {key: state for key in keys if (state := self.storage.state(key))}
+            if name in self._optional and self._is_leftover(name):
+                remarks += [f"without {name}, not of its last run"] if states else []
+                states = {}
             made = {key: self.latest.outputs[key] for key in self.latest.declared.get(name, ())} if self.latest else {}
             if made and (others := states.keys() - made.keys()):
                 is_intact = all(key in states and states[key].sha256 == made[key].state.sha256 for key in made)
                 states = {key: states[key] for key in made} if is_intact else states
                 remarks.append(f"{'without' if is_intact else 'with'} {format_keys(others, 3)}, not of its last run")
             found[name] = tuple(self._ref(key, File(state, self.storage.mode(key))) for key, state in states.items())
-        return found, [name for name, files in found.items() if not files], "; ".join(remarks)
+        has_run = self.latest is not None or any(found.values()) or (self._log and self.storage.exists(self._log))
+        missing = [name for name, files in found.items() if not files and not (has_run and name in self._optional)]
+        return found, missing, "; ".join(remarks)
+
+    def _is_leftover(self, name: str) -> bool:
+        """Whether the last run has not written this output."""
+        return self.latest is not None and self.latest.declared.get(name) == []
+
+    def edited_outputs(self) -> dict[str, str]:
+        """The checksums of the outputs that somebody has changed since the last receipt, by their keys.
+
+        Raises:
+            WorkflowError: one of them cannot be read.
+        """
+        edited = {}
+        for key, file in ({} if self.latest is None else self.latest.outputs).items():
+            state = self.storage.state(key, file.state)
+            if state is not None and state.sha256 != file.state.sha256 and key not in self._now.inputs:
+                edited[key] = state.sha256
+        return edited
 
     def age_warning(self, outputs: Outputs) -> str:
         """Names an output on a folder that is older than an input, as `make` would; empty: there is none."""

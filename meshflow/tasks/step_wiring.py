@@ -159,16 +159,27 @@ def _sources(wiring: Wiring, step: "Step") -> list["Step"]:
     patterns = step._searched
     if step.volume not in wiring.volumes:
         wiring.volumes.append(step.volume)
-    if not patterns and ((len(wiring.volumes) == 1 and not wiring.rivals) or not step._inputs):
+    wiring.has_optional = wiring.has_optional or step._optional is not None
+    is_simple = len(wiring.volumes) == 1 and not wiring.rivals and not wiring.has_optional
+    if not patterns and (is_simple or not step._inputs):
         return []
     inputs = [Pattern(name.text) for name in step._inputs]
     before = [*wiring.before(step.name)]
+    labels = {label for name in before if (each := _step(wiring, name)) for label in each._outputs.labels}
+    named = [
+        Pattern(name.text) for name in step._inputs if name.text.strip("${}") not in labels or "$" not in name.text
+    ]
     rivals = wiring.rivals.intersection(before)
     found = []
     for name in before:
         if (earlier := _step(wiring, name)) is not None:
             is_safe = earlier.volume == step.volume and (name not in rivals or len(rivals) == 1)
             wanted = patterns if is_safe else [*patterns, *inputs]
+            if earlier._optional is not None:  # The volume may have a leftover. A label is empty in its place.
+                optional = [name for at, name in enumerate(earlier._outputs) if at in earlier._optional.places]
+                if any(each.may_overlap(Pattern(name.text)) for each in named for name in optional):
+                    found.append(earlier)
+                    continue
             texts = [*(name.text for name in earlier._outputs), *earlier._written]
             if any(ALL in (each.text, text) or each.may_overlap(Pattern(text)) for each in wanted for text in texts):
                 found.append(earlier)

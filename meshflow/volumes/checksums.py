@@ -11,7 +11,7 @@ import hashlib
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -74,11 +74,12 @@ def unsettled_s(found: Mapping[str, Any]) -> float:
     return 0.0
 
 
-def digest(file: Any) -> tuple[int, str]:
-    """The size and the checksum of the remaining content."""
+def digest(file: Any, look: Callable[[bytes], object] = len) -> tuple[int, str]:
+    """The size and the checksum of the remaining content. `look` gets each part of it."""
     checksum, size = hashlib.sha256(), 0
     while block := file.read(_BLOCK_BYTES):
         checksum.update(block)
+        look(block)
         size += len(block)
     return size, checksum.hexdigest()
 

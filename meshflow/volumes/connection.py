@@ -141,6 +141,12 @@ class Connection:
             return sorted(names)
         return []
 
+    def exists(self, key: str) -> bool:
+        """Whether it has such a file."""
+        with self._translate_errors(f"searched for {key!r}"):
+            self._fs.invalidate_cache()
+            return bool(self._fs.isfile(self._path(key)))
+
     def refresh(self, key: str) -> None:
         """Make the client of a network disk ask its server about this file again."""
         for end in [at for at, character in enumerate(f"/{key}") if character == "/"]:

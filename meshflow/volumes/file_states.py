@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -153,10 +153,10 @@ class FileStates(Connection):
         )
 
 
-def size_and_checksum(path: StrPath) -> tuple[int, str]:
-    """The size and the checksum of a file of this node."""
+def size_and_checksum(path: StrPath, look: Callable[[bytes], object] = len) -> tuple[int, str]:
+    """The size and the checksum of a file of this node. `look`: as for `digest`."""
     with open(path, "rb", buffering=0) as file:
-        return digest(file)
+        return digest(file, look)
 
 
 def _note_name(key: str) -> str:

@@ -1,7 +1,8 @@
 """The names of files on a volume: `docs/a.txt`, or `docs/` for the tree of all files below it."""
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from fnmatch import fnmatchcase
 from itertools import filterfalse
 
 from meshflow.errors import UsageError
@@ -16,6 +17,8 @@ ALL = "./"
 _MAX_LISTED = 20
 _BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}(?=(\w?))", re.ASCII)
 _in_cache = re.compile(r"(?:^|/)(?:__pycache__|\.ipynb_checkpoints)/").search
+_is_litter = re.compile(r"(?:^|/)(?:\.(?:cache|config|java|\w+_cache)/|\.nfs\w+$|\.Rhistory$)").search
+_PLACEHOLDER = re.compile(r"\$\w+|\$\{\w+\}")
 
 
 class BadKey(UsageError):
@@ -88,6 +91,17 @@ def is_tree(key: str) -> bool:
 def without_caches(keys: Iterable[str], wanted: str) -> list[str]:
     """The keys without what Python and Jupyter leave beside the files that they use, unless `wanted` names this."""
     return list(keys if _in_cache(wanted) else filterfalse(_in_cache, keys))
+
+
+def is_scratch(key: str, patterns: Sequence[str]) -> bool:
+    """Whether programs leave such a file by themselves, or it fits one of the `scratch` of a step."""
+    if _in_cache(key) or _is_litter(key):
+        return True
+    for pattern in patterns:
+        glob = _PLACEHOLDER.sub("*", pattern.removeprefix(ALL)) + "*" * is_tree(pattern)
+        if fnmatchcase(key, glob) or fnmatchcase(key, f"*/{glob}"):
+            return True
+    return False
 
 
 def covers(key: str, other: str) -> bool:

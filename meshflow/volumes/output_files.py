@@ -7,6 +7,7 @@ Invariants:
 1. Entries are numbered: a new file gets a number above all numbers in the data of its task. When datasets are merged,
    their entries are joined, and the highest number counts.
 2. A step that creates a tree creates all of it. Files that were below it before are no longer part of it.
+3. An optional output that was not written has an entry without files, which hides what the volume has there.
 """
 
 from collections import defaultdict
@@ -15,7 +16,7 @@ from functools import cached_property
 
 from meshflow.models.task_data import MultiTaskData, TaskData, to_parts
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, covering, is_tree
+from meshflow.volumes.keys import ALL, covering, covers, is_tree
 from meshflow.volumes.patterns import Pattern, with_prefix
 
 OUTPUTS_KEY = "meshflow.files"
@@ -44,8 +45,12 @@ class OutputFiles:
         """The place of the latest entry for each declared key."""
         self._below: dict[str, list[tuple[int, FileRef]]] = defaultdict(list)
         """The files that each key includes, with the places of their entries, in this order."""
+        self._empty: dict[int, str] = {}
+        """The keys of the entries without files, by their places."""
         for index, ((_, _, declared), files) in enumerate(sorted(entries_of(data).items(), key=lambda item: item[0])):
             self._declared[declared] = index
+            if not files:
+                self._empty[index] = declared
             for file in files:
                 for key in (*covering(file.key), ALL):
                     self._below[key].append((index, file))
@@ -65,6 +70,15 @@ class OutputFiles:
     def covers(self, key: str) -> bool:
         """Whether a step has made this file, or a whole tree that it would be in."""
         return self._latest(key) >= 0
+
+    def is_unwritten(self, key: str) -> bool:
+        """Whether it is an optional output that was not written, or lies in one."""
+        return bool(self._empty) and self._latest(key) in self._empty
+
+    def unwritten(self, pattern: Pattern) -> list[str]:
+        """The optional outputs that were not written, and would have had files for this pattern."""
+        start = pattern.literals[0]
+        return [key for key in self._empty.values() if pattern.covers(key) or covers(key, start)]
 
     def matching(self, pattern: Pattern) -> list[str]:
         """The files that fit a pattern; the folders with files, if it is for folders."""
@@ -93,8 +107,9 @@ def find_outputs(data: MultiTaskData, key: str) -> tuple[dict[str, FileRef], boo
 
 
 def outputs_by_name(entries: Entries, task: str) -> dict[str, FileRef | tuple[FileRef, ...]]:
-    """The files that this task has made, by their declared names: a file, or all files of a tree."""
-    return {key: files if is_tree(key) else files[0] for (_, name, key), files in entries.items() if name == task}
+    """The files that this task has made, by their declared names: a file, all files of a tree, or none."""
+    own = {key: files for (_, name, key), files in entries.items() if name == task}
+    return {key: files[0] if files and not is_tree(key) else files for key, files in own.items()}
 
 
 def declared_outputs(result: MultiTaskData, task: str) -> dict[str, tuple[FileRef, ...]]:

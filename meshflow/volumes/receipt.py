@@ -45,7 +45,7 @@ class Receipt(NamedTuple):
     outputs: Mapping[str, File] = {}
     """By their keys; also the files that it has saved without declaring them."""
     declared: Mapping[str, list[str]] = {}
-    """The keys of the outputs, by their declared names."""
+    """The keys of the outputs, by their declared names; none for an optional one that was not written."""
     dependencies: tuple[Dependency, ...] = ()
     places: tuple[str, ...] = ()
     """The folders of the volume and of the script at that time."""
@@ -108,8 +108,8 @@ def decode(data: bytes) -> Receipt | None:
         is_sound = (
             found["format"] == _FORMAT
             and all(each.kind in KINDS for each in dependencies)
-            and all(keys and outputs.keys() >= {*keys} for keys in declared.values())
-            and all(is_tree(name) or keys == [name] for name, keys in declared.items())
+            and all(outputs.keys() >= {*keys} for keys in declared.values())
+            and all(is_tree(name) or keys in ([], [name]) for name, keys in declared.items())
             and all(key.startswith(name) for name, keys in declared.items() for key in keys)
         )
         rest = dependencies, tuple(map(_text, found["places"])), found["result"], _text(found["origin"])

@@ -8,25 +8,28 @@ Invariants:
 4. An input is a copy or a symbolic link, never a hard link. A step that changes a file through a link fails.
 5. The files to which an HDF5 input leads are there too, and the result depends on them.
 6. An input from outside of the volume is staged like the others (`places.py`). A step that changes its original fails.
+7. The user is told of all that a step has written and that is not kept, unless it is scratch.
 """
 
 import logging
 import os
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain
 from pathlib import Path
 from stat import S_ISLNK, S_ISREG, S_IXUSR
 from typing import BinaryIO, NamedTuple, Protocol
 
+from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.file_times import is_whole, unsettled_s
-from meshflow.volumes import file_cache, hdf5_links, stale_files
+from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.file_ref import FileRef
@@ -38,6 +41,7 @@ from meshflow.volumes.keys import (
     covers,
     format_keys,
     is_outside,
+    is_scratch,
     is_tree,
     spelling_hint,
     trees_of,
@@ -46,7 +50,8 @@ from meshflow.volumes.keys import (
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.output_files import OutputFiles, record_outputs
-from meshflow.volumes.places import OUTSIDE, in_working_folder, volume_for
+from meshflow.volumes.patterns import Pattern, escape
+from meshflow.volumes.places import OUTSIDE, folder_of, in_working_folder, volume_for
 from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
@@ -62,6 +67,9 @@ _MANY_BYTES = 10**9
 
 _INNER = "meshflow-work/"
 """A step with inputs such as `../a` works so many folders deep that these paths lead to them."""
+
+_RELATIVE_PATH = re.compile(r"(?<![\w./+-])[\w.][\w./+-]*\w")
+_MAX_WORDS = 300
 
 _hinted_tasks: set[str] = set()
 
@@ -102,10 +110,15 @@ class Staging:
         access: Access = Access.FULL,
         leftovers: Leftovers | None = None,
         storage: Storage | None = None,
+        optional: Collection[str] = (),
+        scratch: Sequence[str] = (),
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
         `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `leftovers` tells the
-        files on the volume that input folders do not include. `storage` is `volume`, if it is open already."""
+        files on the volume that input folders do not include. `storage` is `volume`, if it is open already.
+        `optional` are the outputs that need not be written, and `scratch` the patterns of needless files."""
+        self._optional, self._scratch = optional, scratch
+        self._published: set[str] = set()
         self._leftovers = leftovers
         self._copy_inputs = copy_inputs
         self._access = access
@@ -165,12 +178,14 @@ class Staging:
                         with observer.resumed():
                             yield folder
                     except Exception as exc:
-                        for problem in filter(None, (self._save_report(report, top), self._changed_link())):
+                        problems = self._save_report(report, top), self._changed_link(), self._undeclared(exc, top)
+                        for problem in filter(None, problems):
                             exc.add_note(problem)
                         raise
                     self._finish(outputs, report, top)
                 finally:
                     self._keep_copies()
+            self._tell_dropped()
 
     def _prepare(self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str) -> None:
         declared = self._declared_outputs = set(outputs)
@@ -195,6 +210,35 @@ class Staging:
             record_outputs(self._data, self._task, produced)
         if any(map(is_tree, produced)):
             stale_files.warn_of_outputs(self._data, self._task)
+        if not all(produced.values()):
+            stale_files.warn_of_unwritten(self.storage, self._task, produced)
+        if produced and self.storage.has_replaced:
+            stale_files.warn_of_old_versions(self.storage)
+        changed = [path for path in self._inputs if not self._is_input(path) and os.path.lexists(path)]
+        self._tell_lost(notes.CHANGED_INPUTS, changed)
+
+    def _tell_dropped(self) -> None:
+        paths = [f"{self._working_folder.path}/{name}" for name in self._working_folder.removed]
+        self._tell_lost(notes.DROPPED, [path for path in paths if path not in self._inputs])
+
+    def _tell_lost(self, topic: notes.Topic, paths: Sequence[str]) -> None:
+        """Invariant 7, for these files of the working folder."""
+        top = f"{self._working_folder.path}/{self._inner}"
+        keys = [path.removeprefix(top) if path.startswith(top) else os.path.relpath(path, top) for path in paths]
+        if lost := [key for key in keys if key not in self._published and not is_scratch(key, self._scratch)]:
+            remarks.tell(topic, self._task, format_keys(lost, 3))
+
+    def _undeclared(self, failure: Exception, folder: str) -> str:
+        """A hint at the files that a failure mentions, and that the volume has, but not the working folder."""
+        found = []
+        with suppress(MeshflowError):
+            if folder_of(self._volume) is not None:
+                words = [*dict.fromkeys(_RELATIVE_PATH.findall(str(failure).replace(f"{folder}/", "")))][-_MAX_WORDS:]
+                absent = [os.path.normpath(word) for word in words if not os.path.lexists(f"{folder}/{word}")]
+                found = [key for key in absent if not self._is_output(key) and self.storage.exists(key)]
+        if not found:
+            return ""
+        return f"the volume has {format_keys({*found}, 3)}, but a step finds only what it declares in inputs="
 
     def _hint_at_links(self) -> None:
         copied_bytes, step = sum(each.copied_bytes for _, each in self._storages), self._task.partition("[")[0]
@@ -242,7 +286,7 @@ class Staging:
         if self._cacheable:
             file_cache.add([(Path(path), sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
 
-    def _is_input(self, file: Path) -> bool:
+    def _is_input(self, file: str | Path) -> bool:
         """Whether the file is an input that the step has not changed, or one that did not arrive."""
         path = str(file)
         if path not in self._inputs or self._inputs[path] not in (None, _stamp(path)):
@@ -257,6 +301,8 @@ class Staging:
             if name != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
         others = self._external_files(name, found, is_complete=is_complete)
+        if is_tree(name) and not found and not others:  # Its optional files were not written.
+            self._make_folders(name)
         if others and is_tree(name):
             _warn_of_links(f"the input {name!r}", others[0][0].folder, others[0][0].ignored_links)
         if found and others:
@@ -366,6 +412,12 @@ class Staging:
 
     def _external_files(self, wanted: str, found: Collection[str], *, is_complete: bool) -> list[tuple[Storage, str]]:
         """The files that an input includes in addition to the files of earlier steps."""
+        earlier = self._earlier_outputs
+        if not found and earlier.is_unwritten(wanted):
+            raise MissingFile(
+                f"task {self._task!r} was not started: its input {wanted!r} is an optional output that was not "
+                "written; read it by its label, as in inputs=['$label'], or with a *"
+            )
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
             return []
         volume = volume_for(wanted, self._volume)
@@ -375,10 +427,11 @@ class Staging:
         keys = storage.keys_below(wanted)
         storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
         but = "" if keys else spelling_hint(wanted)
+        keys = [key for key in keys if not earlier.is_unwritten(key)]
         if keys and self._leftovers is not None:
             keys = self._leftovers.without_leftovers(wanted, [key for key in keys if key not in found])
             but = ", except outputs that are not of this run"
-        if not keys and not found:
+        if not keys and not found and not earlier.unwritten(Pattern(escape(wanted))):
             raise MissingFile(f"task {self._task!r} was not started: there is no file below its input {wanted!r}{but}")
         return [(storage, key) for key in keys if key not in found]
 
@@ -469,6 +522,8 @@ class Staging:
         if not is_tree(key) and (found := status_of(f"{folder}/{key}")) and S_ISREG(found.st_mode):
             return [key]
         path, hint = Path(folder, key), spelling_hint(key, is_written=True)
+        if key in self._optional and not os.path.lexists(path):
+            return []
         if not is_tree(key):
             is_folder = "; it is a directory, which is declared with a slash at the end" if path.is_dir() else ""
             raise MissingFile(f"task {self._task!r} has not written its output {key!r}{is_folder or hint}")
@@ -480,7 +535,7 @@ class Staging:
             elif each.is_symlink():
                 what = "to a folder" if each.is_dir() else "that leads to no file"
                 _log.warning("%r is left out of the output %r, as it is a link %s", name, key, what)
-        if not files:
+        if not files and key not in self._optional:
             raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}{hint}")
         return files
 
@@ -518,6 +573,7 @@ class Staging:
     ) -> dict[str, tuple[FileRef, ...]]:
         storage = self._own_storage("its outputs")
         drafts: dict[str, Draft] = {}
+        pointing = []
         try:
             # Servers give files the time of their arrival, and an index must not be older than its data.
             keys = [*dict.fromkeys(chain(*files.values()))]
@@ -525,18 +581,41 @@ class Staging:
                 keys if storage.folder is not None else sorted(keys, key=lambda key: _stamp(f"{folder}/{key}") or ())
             ):
                 is_own = may_move and _lies_in(folder, key)
-                drafts[key] = storage.upload(f"{folder}/{key}", key, type_of_name(key), may_move=is_own)
+                path, search = f"{folder}/{key}", lost_paths.Search(os.path.basename(self._working_folder.path))
+                drafts[key] = storage.upload(path, key, type_of_name(key), may_move=is_own, look=search)
+                if may_move and search.is_in(path):
+                    pointing.append(key)
+            if may_move:
+                self._check_paths(folder, drafts.keys(), pointing)
             storage.publish_all([*drafts.values()])
         except BaseException:
             for draft in drafts.values():
                 storage.discard(draft)
             raise
+        self._published.update(drafts)
         refs = {key: draft.ref for key, draft in drafts.items()}
         produced = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
         self.sizes |= {output: sum(ref.size for ref in own) for output, own in produced.items()}
         if storage.is_remote:
             self._cacheable += [(f"{folder}/{key}", ref.sha256, _stamp(f"{folder}/{key}")) for key, ref in refs.items()]
         return produced
+
+    def _check_paths(self, folder: str, keys: Collection[str], pointing: Sequence[str]) -> None:
+        """Refuse the outputs that lose their data with the folder. Warn of the others that are `pointing` into it."""
+
+        def stays(key: str) -> bool:
+            return key in keys or (not key.startswith(f"{OUTSIDE}/") and self.storage.exists(key))
+
+        for key in keys:
+            lost = lost_paths.lost_sources(folder, key, stays)
+            if lost or (key in pointing and key.lower().endswith(".vrt")):
+                raise UsageError(
+                    f"the output {key!r} of task {self._task!r} has its data in {format_keys(lost, 3) or 'files'} of "
+                    "the working folder, which is removed; let it name inputs or outputs by paths relative to itself, "
+                    "or give the step copy_inputs=False and resolve the links to its inputs"
+                )
+        if pointing:
+            remarks.tell(notes.LOST_PATHS, self._task, format_keys(pointing, 3))
 
     def _input_path(self, folder: str, key: str) -> str:
         path = f"{folder}/{key}"
@@ -553,7 +632,7 @@ class Staging:
         return path
 
     def _make_folders(self, key: str) -> None:
-        for tree in trees_of(self._inner + key):
+        for tree in trees_of(self._inner + key.removeprefix(ALL)):
             self._working_folder.make(tree)
 
     def _own_storage(self, purpose: str) -> Storage:

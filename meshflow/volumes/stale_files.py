@@ -2,22 +2,30 @@
 data, or the results of other samples."""
 
 import logging
-from collections.abc import Collection
+import time
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
+from meshflow.core.run import notes
 from meshflow.models.task_data import MultiTaskData
-from meshflow.volumes.keys import format_keys
+from meshflow.volumes import remarks
+from meshflow.volumes.connection import version_key
+from meshflow.volumes.keys import format_keys, is_tree
 from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, outputs_of
 from meshflow.volumes.storage import Storage, VolumeFailed
 
 _log = logging.getLogger(__name__)
+
+_MANY_OLD_BYTES = 10**8
+_LOOK_S = 60.0
+_next_look_at: dict[str, float] = {}
 
 
 def warn_of_outputs(data: MultiTaskData, task: str) -> None:
     """Warn of the files below the output folders of the task that has returned `data`, which it has not written."""
     written = {file.key for file in outputs_of(data, task)}
     for tree, files in outputs_by_name(data.default_dataset.get(OUTPUTS_KEY, {}), task).items():
-        if not isinstance(files, tuple):
+        if not isinstance(files, tuple) or not files:
             continue
         with suppress(VolumeFailed):
             if stale := set(Storage(files[0].volume).keys_below(tree)) - written:
@@ -27,6 +35,24 @@ def warn_of_outputs(data: MultiTaskData, task: str) -> None:
                     tree,
                     _describe_files(stale, f"task {task!r} has not written"),
                 )
+
+
+def warn_of_unwritten(storage: Storage, task: str, outputs: Mapping[str, Collection[object]]) -> None:
+    """Warn of the files that the volume has in place of optional outputs which the task has not written."""
+    unwritten = [key for key, files in outputs.items() if not files]
+    with suppress(VolumeFailed):
+        if left := [key for key in unwritten if (storage.keys_below(key) if is_tree(key) else storage.exists(key))]:
+            remarks.tell(notes.UNWRITTEN, task, format_keys(left, 3))
+
+
+def warn_of_old_versions(storage: Storage) -> None:
+    """Say how large the replaced files of a folder are, if this is much. A process looks once a minute."""
+    if storage.folder is None or time.monotonic() < _next_look_at.get(storage.folder, 0.0):
+        return
+    _next_look_at[storage.folder] = time.monotonic() + _LOOK_S
+    with suppress(VolumeFailed):
+        if (size := sum(each.size for each in storage.old_versions())) >= _MANY_OLD_BYTES:
+            remarks.tell(notes.OLD_VERSIONS, f"{storage.folder}/{version_key('')}", f"{size / 1e9:.1f} GB")
 
 
 def warn_of_input(task: str, tree: str, stale: Collection[str]) -> None:

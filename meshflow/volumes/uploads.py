@@ -12,7 +12,7 @@ shows this.
 import errno
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,6 +51,9 @@ class Draft:
 class Uploads(FileStates):
     """The part of a `Storage` that writes files."""
 
+    has_replaced = False
+    """Whether it has added to the old versions."""
+
     def check_writable(self) -> None:
         """Check whether files can be written to the volume. Each process does this once.
 
@@ -67,14 +70,22 @@ class Uploads(FileStates):
                 self._fs.rm_file(path)
         _writable.add(self._volume.url)
 
-    def upload(self, source: StrPath, key: str, type_name: str, *, may_move: bool = False) -> Draft:
+    def upload(
+        self,
+        source: StrPath,
+        key: str,
+        type_name: str,
+        *,
+        may_move: bool = False,
+        look: Callable[[bytes], object] = len,
+    ) -> Draft:
         """Copy a file of this node to the volume, not yet visible under `key`. Publish or discard the draft.
-        `may_move`: nobody needs the file afterwards.
+        `may_move`: nobody needs the file afterwards. `look` gets each part of its content.
 
         Raises:
             VolumeFailed: the file cannot be written, or did not arrive completely.
         """
-        size, sha256 = size_and_checksum(source)
+        size, sha256 = size_and_checksum(source, look)
         found = status(source)
         ref = FileRef(self._volume, key, type_name, size, sha256, found.st_mode & MODE)
         with self._translate_errors(f"written to for {key!r}"):
@@ -204,6 +215,7 @@ class Uploads(FileStates):
         old = self._version_path(sha256)
         if self._fs.exists(old):
             return
+        self.has_replaced = True
         self._make_folder(old)
         refusal = OSError if self._is_local else NotImplementedError
         try:

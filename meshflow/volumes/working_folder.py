@@ -60,6 +60,8 @@ class WorkingFolder:
         self._made: dict[str, object] = {}
         """The identities of the folders that were made for the step, by their trees; the top is the empty text."""
         self._lock = -1
+        self.removed: list[str] = []
+        """The files and links that were in it at the end."""
 
     def __enter__(self) -> Self:
         retain_orphans(self._place, at_once=self._layout is None)
@@ -87,7 +89,7 @@ class WorkingFolder:
     def remove(self) -> None:
         """Remove it with all its content, unless it was renamed."""
         with suppress(OSError, RecursionError), observer.paused():
-            _remove_folder(self.path, None, {}, "")
+            _remove_folder(self.path, None, {}, "", self.removed)
 
     def _take_over(self, other: "WorkingFolder | None") -> bool:
         if other is None:
@@ -110,7 +112,7 @@ class WorkingFolder:
         self._made = {tree: identity for tree, identity in self._made.items() if identity}
         with suppress(OSError, RecursionError), observer.paused():
             is_in_place = _identity(status(self.path, follow_symlinks=False)) == self._made[""]
-            return is_in_place and _empty(self._lock, self._made) == len(self._made)
+            return is_in_place and _empty(self._lock, self._made, "", self.removed) == len(self._made)
         return False
 
 
@@ -193,9 +195,9 @@ def _identity(found: os.stat_result) -> object:
     return found.st_ino, found.st_mode, found.st_uid, found.st_gid
 
 
-def _empty(folder: int, kept: Mapping[str, object], tree: str = "") -> int:
+def _empty(folder: int, kept: Mapping[str, object], tree: str, removed: list[str]) -> int:
     """Remove what is in an open folder, except the folders in `kept` that still have their identities. No link is
-    followed. Returns the number of folders that remain, with itself.
+    followed. The files are added to `removed`. Returns the number of folders that remain, with itself.
 
     Raises:
         OSError: something else remains.
@@ -206,9 +208,10 @@ def _empty(folder: int, kept: Mapping[str, object], tree: str = "") -> int:
     for name, is_folder in found:
         try:
             if is_folder:
-                count += _remove_folder(name, folder, kept, f"{tree}{name}/")
+                count += _remove_folder(name, folder, kept, f"{tree}{name}/", removed)
             else:
                 os.unlink(name, dir_fd=folder)
+                removed.append(tree + name)
         except PermissionError as exc:  # It belongs to another user.
             problem = exc
     if problem is not None:
@@ -216,7 +219,7 @@ def _empty(folder: int, kept: Mapping[str, object], tree: str = "") -> int:
     return count
 
 
-def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tree: str) -> int:
+def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tree: str, removed: list[str]) -> int:
     """As `_empty`, with the folder itself."""
     found = status(name, dir_fd=parent, follow_symlinks=False)
     if stat.S_ISDIR(found.st_mode) and found.st_mode & 0o700 != 0o700:  # The step has made it read-only.
@@ -224,7 +227,7 @@ def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tr
     is_kept = kept.get(tree) == _identity(found)
     folder = os.open(name, _FOLDER_FLAGS, dir_fd=parent)
     try:
-        count = _empty(folder, kept if is_kept else {}, tree)
+        count = _empty(folder, kept if is_kept else {}, tree, removed)
     finally:
         os.close(folder)
     if is_kept:

@@ -50,8 +50,8 @@ def readings(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The sizes of the files that were read for their checksums."""
     sizes: list[int] = []
 
-    def counted(file: Any) -> tuple[int, str]:
-        found = checksums.digest(file)
+    def counted(file: Any, *look: Any) -> tuple[int, str]:
+        found = checksums.digest(file, *look)
         sizes.append(found[0])
         return found
 

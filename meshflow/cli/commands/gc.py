@@ -1,5 +1,6 @@
 """`meshflow gc`: removes old data from the store."""
 
+import os
 import time
 
 import click
@@ -9,6 +10,7 @@ from meshflow.cli.base import command, echo, hint, load_config, mesh_options, ou
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, instant, listing, run_document, size
 from meshflow.protocol.records import RunRecord, State
+from meshflow.volumes.volume import Volume
 
 _FINAL = [state.value for state in State if state.is_final and state not in (State.LOST, State.SKIPPED)]
 """The possible final states of a workflow run. The other states are for tasks."""
@@ -38,6 +40,9 @@ def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -
 @click.option("--output-only", is_flag=True, help="Remove only the output of the tasks.")
 @click.option("--cache", is_flag=True, help="Remove all kept results of tasks and calls with cache=True.")
 @click.option("--results", is_flag=True, help="Remove saved results of flows instead of runs.")
+@click.option(
+    "--old-files", metavar="FOLDER|WORKFLOW", help="Remove the replaced files of these volumes instead of runs."
+)
 @click.option("--dry-run", is_flag=True, help="Only list what would be removed.")
 @output_option
 @mesh_options
@@ -49,6 +54,7 @@ def gc(
     output_only: bool,
     cache: bool,
     results: bool,
+    old_files: str | None,
     dry_run: bool,
     output: str,
 ) -> None:
@@ -62,11 +68,19 @@ def gc(
 
     With --results, the options apply to saved results of flows: the name of the flow, and the last time of saving.
 
+    With --old-files, it removes the files in .meshflow/old of a volume, or those that were replaced at least
+    --older-than ago. Measured data that an output has replaced may be among them.
+
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
     """
     from meshflow.core.upkeep.cleaner import Rule
     from meshflow.session.runs.gc import clean, connect_store
 
+    if old_files is not None:
+        if keep is not None or workflow is not None or states or output_only or cache or results:
+            raise click.UsageError("--old-files takes only --older-than and --dry-run; leave out the other options")
+        _remove_old_files(old_files, older_than or 0.0, output, is_dry=dry_run)
+        return
     if older_than is None and keep is None and (workflow is not None or states or output_only or dry_run or results):
         raise click.UsageError(f"say which {'results' if results else 'runs'}: --older-than AGE, --keep N, or both")
     if results:
@@ -114,6 +128,43 @@ def _remove_environments(setting: str, age_s: float | None, output: str, *, is_d
     if not is_dry:
         upkeep.remove_unfinished(root)
     return [each.name for each in unused]
+
+
+def _volumes_of(target: str) -> list[Volume]:
+    from meshflow.client.resolver import prepare
+    from meshflow.packing.bundles import Bundle
+
+    if os.path.isdir(target):
+        return [Volume("folder", os.path.abspath(target))]
+    submission, found = prepare(load_config(), target, None), {}
+    with submission.import_context():
+        for dag in submission.dags.values():
+            for task in (each for each in dag.spec.tasks if each.has_files):
+                if volume := getattr(Bundle(dag.payloads[task.payload]).task(task.name), "volume", None):
+                    found[volume.url] = volume
+    return list(found.values())
+
+
+def _remove_old_files(target: str, age_s: float, output: str, *, is_dry: bool) -> None:
+    from meshflow.volumes.storage import Access, Storage
+
+    items = []
+    for volume in _volumes_of(target):
+        storage = Storage(volume, Access.READ)
+        old = [each for each in storage.old_versions() if not age_s or each.replaced_at <= time.time() - age_s]
+        if not is_dry:
+            storage.remove_versions({each.sha256 for each in old})
+        size_bytes = sum(each.size for each in old)
+        items.append(document("old_files", volume.url, file_count=len(old), size_bytes=size_bytes))
+        if output != "json":
+            what = f"{len(old)} replaced file{'' if len(old) == 1 else 's'} of {volume.url}"
+            echo(f"{'would remove' if is_dry else 'removed'} {what}: {size(size_bytes)}")
+    if output == "json":
+        print_json(listing("old_files", items, is_dry_run=is_dry))
+    elif not items:
+        hint("the workflow has no volume")
+    elif is_dry:
+        hint("measured data that an output has replaced may be among them")
 
 
 def _remove_results(flow: str | None, older_than: float | None, keep: int | None, output: str, *, is_dry: bool) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 _MARK = "\nnote: "
-_MAX_NOTES = 20
+_MAX_NOTES = 40
 
 
 class Topic(NamedTuple):
@@ -16,6 +16,8 @@ class Topic(NamedTuple):
 
     start: str
     advice: str
+    is_by_step: bool = False
+    """Whether a detail is `step (example)`, of which one for each step is enough."""
 
     def note(self, detail: str) -> str:
         """The text to add to a reason."""
@@ -42,9 +44,35 @@ ONE_ARGUMENT = Topic(
 MISSING_VALUE = Topic(
     "None or NaN has reached a command as a word, from ", "give it a value, or write ${*name} to leave it out"
 )
+DROPPED = Topic(
+    "steps have written files that were not kept: ", "declare them in outputs=, or as needless in scratch=", True
+)
+CHANGED_INPUTS = Topic(
+    "steps have changed copies of inputs, which were not kept: ",
+    "write the result to an output, or name them in scratch=",
+    True,
+)
+LOST_PATHS = Topic(
+    "outputs have paths into working folders, which were removed: ",
+    "if these paths are needed, write them as the step gets them, and not as absolute ones",
+    True,
+)
+UNWRITTEN = Topic(
+    "optional outputs were not written, but the volume has older files of their names: ",
+    "later steps do not get these leftovers",
+    True,
+)
+EDITED = Topic(
+    "outputs were replaced that had been edited since their steps wrote them: ",
+    "to keep an edit, give the file another name",
+    True,
+)
+OLD_VERSIONS = Topic("replaced files take room in ", "meshflow gc --old-files FOLDER removes them", True)
 
-_TOPICS = (ONE_ARGUMENT, MISSING_VALUE, FOLDER, VERSIONS, UNDECLARED, UNTRACED)
+_OF_FILES = (DROPPED, CHANGED_INPUTS, LOST_PATHS, UNWRITTEN, EDITED, OLD_VERSIONS)
+_TOPICS = (ONE_ARGUMENT, MISSING_VALUE, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
+_STARTS_BY_STEP = tuple(topic.note("") for topic in _TOPICS if topic.is_by_step)
 
 
 def _notes(text: str) -> list[str]:
@@ -60,7 +88,12 @@ def without_notes(reason: str) -> str:
 
 def merged(notes: str, reason: str) -> str:
     """These notes, and those of the reason that are new."""
-    return "".join([*dict.fromkeys(_notes(notes) + _notes(reason))][:_MAX_NOTES]) if _MARK in reason else notes
+    if _MARK not in reason:
+        return notes
+    first: dict[str, str] = {}
+    for note in _notes(notes) + _notes(reason):
+        first.setdefault(note.partition(" (")[0] if note.startswith(_STARTS_BY_STEP) else note, note)
+    return "".join([*first.values()][:_MAX_NOTES])
 
 
 def with_notes(reason: str, notes: str) -> str:

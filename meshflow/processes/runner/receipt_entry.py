@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 
+from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import encode_record
 from meshflow.errors import MeshflowError
@@ -25,6 +26,9 @@ from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.records import State
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
+from meshflow.volumes import remarks
+from meshflow.volumes.connection import version_key
+from meshflow.volumes.keys import format_keys
 
 _log = logging.getLogger(__name__)
 
@@ -44,6 +48,17 @@ class ReceiptEntry:
             store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
             self._receipt = StepReceipt(step, bundle.receipt_parts(name) or {}, data, store, bundle.script_folder)
         self._inputs = key_inputs(observer.events)
+        self._edited: dict[str, str] = {}
+        if self._receipt is not None and self._receipt.latest is not None:
+            with suppress(MeshflowError), observer.paused():
+                self._edited = self._receipt.edited_outputs()
+
+    def _tell_edits(self, receipt: StepReceipt) -> None:
+        """Say where the edited outputs are that were replaced."""
+        with suppress(MeshflowError), observer.paused():
+            replaced = [key for key, sha256 in self._edited.items() if receipt.storage.checksum(key) != sha256]
+            if places := [f"{key} is now {version_key(self._edited[key])}" for key in replaced]:
+                remarks.tell(notes.EDITED, self._step.name, format_keys(places, 3))
 
     @cached_property
     def _in_store(self) -> CacheEntry:
@@ -64,11 +79,14 @@ class ReceiptEntry:
                 if verdict.receipt is None or verdict.result is None:  # The volume may be for reading only.
                     return self._in_store.find(data)
                 if receipt.use(verdict):
+                    self._tell_edits(receipt)
                     return outcome_of(self._step, data, receipt, verdict, [*self._inputs, *reads])
         return None
 
     def save(self, outcome: Outcome) -> None:
         """Write the receipt of the attempt, if its result may be kept."""
+        if self._receipt is not None and self._edited:
+            self._tell_edits(self._receipt)
         recorded = dependencies.decode(outcome.dependencies).dependencies
         if self._receipt is None or not may_be_kept(self._client, outcome, recorded, self._inputs):
             return

@@ -1,0 +1,111 @@
+"""Nothing is lost with a working folder in silence; optional outputs; replaced files."""
+
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from meshflow import optional
+from meshflow.cli.commands.gc import gc
+from meshflow.core.run import notes
+from meshflow.errors import UsageError
+from meshflow.models import task_notes
+from meshflow.tasks import FunctionTask, ShellTask
+from meshflow.tasks.step_result import StepFailed
+from meshflow.volumes import MissingFile, Volume, lost_paths, save_file
+from tests.volumes.conftest import Run
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Volume:
+    (tmp_path / "lab").mkdir()
+    volume = Volume("lab", str(tmp_path / "lab"))
+    save_file("raw", "raw.txt", volume)
+    task_notes.take()
+    return volume
+
+
+def told() -> str:
+    return "\n".join(notes.sentences(task_notes.take()))
+
+
+def test_dropped_files_and_changed_inputs_are_named_once_for_a_step(run: Run, lab: Volume) -> None:
+    for row in "01":
+        command = f"mkdir __pycache__ w; touch out {row}.bai a.tmp w/b __pycache__/c log; echo more >> raw.txt"
+        files = {"inputs": ["raw.txt"], "outputs": ["out"]}
+        run(ShellTask(f"t[{row}]", command, log="log", scratch=["*.tmp", "w/"], volume=lab, **files))  # type: ignore[arg-type]
+    dropped, changed = told().splitlines()
+    assert "not kept: t (0.bai);" in dropped
+    assert "inputs, which were not kept: t (raw.txt);" in changed
+
+
+def test_a_failure_names_the_undeclared_file(run: Run, lab: Volume) -> None:
+    with pytest.raises(StepFailed) as failure:
+        run(ShellTask("t", "cat raw.txt > out", outputs=["out"], volume=lab))
+    assert "the volume has raw.txt, but" in failure.value.__notes__[0]
+
+
+def test_paths_of_the_folder_fail_warn_or_pass_by_kind(run: Run, lab: Volume) -> None:
+    command = 'pwd > list; pwd > a.log; echo "@PG $$(pwd)" > a.sam'
+    run(ShellTask("t", command, outputs=["list", "a.log", "a.sam"], volume=lab))
+    assert "removed: t (list);" in told()
+    with pytest.raises(UsageError, match=r"'a\.vrt'"):
+        run(ShellTask("t", "pwd > a.vrt", outputs=["a.vrt"], volume=lab))
+    assert not Path(lab.url, "a.vrt").exists()
+
+
+def test_a_path_is_found_across_two_blocks(tmp_path: Path) -> None:
+    (tmp_path / "list").write_text("/folder/a")
+    search = lost_paths.Search("folder")
+    search(b"/fol")
+    search(b"der/a")
+    assert search.is_in(str(tmp_path / "list"))
+
+
+@pytest.mark.parametrize(
+    ("target", "is_lost"), [("$PWD/raw.txt", True), ("part", True), ("../raw.txt", False), ("$PWD/out/kept", False)]
+)
+def test_an_hdf5_output_needs_its_sources(run: Run, lab: Volume, target: str, is_lost: bool) -> None:
+    pytest.importorskip("h5py")
+
+    def link() -> None:
+        Path("out/part").touch()
+        Path("out/kept").touch()
+        h5py = sys.modules["h5py"]
+        with h5py.File("out/a.h5", "w") as file:
+            file["a"] = h5py.ExternalLink(target.replace("$PWD", str(Path.cwd())), "a")
+
+    step = FunctionTask("t", link, inputs=["raw.txt"], outputs=["out/a.h5", "out/kept"], volume=lab)
+    if is_lost:
+        with pytest.raises(UsageError, match=r"'out/a\.h5'"):
+            run(step)
+    else:
+        run(step)
+
+
+def test_the_leftover_of_an_optional_output_reaches_no_step(run: Run, lab: Volume) -> None:
+    save_file("old", "out/a.txt", lab)
+    data = run(ShellTask("t", "true", outputs=[optional("out/a.txt"), optional("more/")], volume=lab))
+    assert "t (out/a.txt)" in told()
+    for wanted in ("out/*.txt", "out/"):
+        assert run(ShellTask("u", "find . -type f", arg="seen", inputs=[wanted], volume=lab), data)["seen"] == ""
+    with pytest.raises(MissingFile, match="optional output that was not written"):
+        run(ShellTask("u", "true", inputs=["out/a.txt"], volume=lab), data)
+
+
+def test_only_outputs_have_marks() -> None:
+    with pytest.raises(UsageError, match="only outputs"):
+        ShellTask("t", "true", inputs=[optional("a")])
+
+
+def test_gc_removes_replaced_files_of_their_age(lab: Volume) -> None:
+    save_file("new", "raw.txt", lab)
+    for options, said, left in (
+        (["--dry-run"], "would remove 1 replaced file", 1),
+        (["--older-than", "1h"], "removed 0 replaced files", 1),
+        ([], "removed 1 replaced file", 0),
+    ):
+        assert said in CliRunner().invoke(gc, ["--old-files", lab.url, *options]).output
+        assert len([*Path(lab.url, ".meshflow/old").iterdir()]) == left
+    assert Path(lab.url, "raw.txt").read_text() == "new"
