@@ -9,7 +9,6 @@ is held back until it ends, prints, or takes long. Tasks that were not started s
 """
 
 import os
-import re
 import time
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -29,7 +28,7 @@ from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
 from meshflow.views.run import RunView
-from meshflow.views.work import Shapes, is_kept, work_of
+from meshflow.views.work import Shapes, is_kept, without_repeated_error, work_of
 
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer
@@ -41,7 +40,6 @@ _CHECK_S = 10.0
 """A task that may be kept is taken to work after this time; after `_SILENCE_S` if another one has worked."""
 
 _MAX_NAMED = 3
-_NOT_STARTED = "not started: "
 
 _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
@@ -156,7 +154,7 @@ class Progress:
             f"{each.dag}/{each.name}" for each in events if not self._shapes.find(each.dag, each.name)[0].is_builtin
         ]
         if names:
-            self._add(f"{list_names(names, _MAX_NAMED)} {_NOT_STARTED}{cause}", now)
+            self._add(f"{list_names(names, _MAX_NAMED)} {cause}", now)
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
         """Update the lines at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
@@ -290,10 +288,10 @@ class Progress:
 
 
 def _why_not_started(update: RunUpdate) -> str:
-    """The cause, without the error that was printed with the failed task; empty: it is another update."""
-    if isinstance(update, Line) or update.type != JobType.Task or not update.reason.startswith(_NOT_STARTED):
+    """The reason of a task that was not started; empty: it is another update."""
+    if isinstance(update, Line) or update.type != JobType.Task or not update.reason.startswith("not started: "):
         return ""
-    return re.sub(r"^(task .*? (failed|aborted)): .*", r"\1", update.reason.removeprefix(_NOT_STARTED))
+    return without_repeated_error(update.reason)
 
 
 def _first_line(reason: str) -> str:

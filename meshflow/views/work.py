@@ -1,5 +1,6 @@
 """Which tasks of a run are work. Splits and MeshFlow's own tasks are not, and a kept task has done none."""
 
+import re
 from typing import NamedTuple
 
 from meshflow.protocol.graph import Tasks, TaskSpec
@@ -10,6 +11,11 @@ from meshflow.views.run import RunView
 def is_kept(reason: str) -> bool:
     """Whether a task that has completed with this reason has used an earlier result."""
     return reason.startswith("cached")
+
+
+def without_repeated_error(reason: str) -> str:
+    """The reason of a task. If it was not started, this names the failed task, which shows its error itself."""
+    return re.sub(r"^(not started: task .*? (failed|aborted)): .*", r"\1", reason)
 
 
 class Work(NamedTuple):

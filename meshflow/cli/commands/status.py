@@ -33,6 +33,7 @@ from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.forecast import time_left
 from meshflow.views.nodes import call_counts
 from meshflow.views.run import DagView, RunView, TaskView
+from meshflow.views.work import without_repeated_error
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -212,6 +213,7 @@ def _rows(
         task = dag.summarize(own) if own.instances else own
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
         reason = (waits and waits.get((dag.name, task.name))) or task.reason or ("reused" if task.is_reused else "")
+        reason = without_repeated_error(reason)
         state = task.state._value_  # `value` is a property, which large runs would feel.
         rows.append(
             (f"  {task.name}", state, task.node, str(task.attempt or ""), task.queue, seconds(took), task.label, reason)
