@@ -21,6 +21,8 @@ _COMMANDS = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
+_OWN_VARIABLE = re.compile(r"\b(E?UID|HOSTNAME|OSTYPE)=")
+"""A text that sets one of these does not mean that of bash."""
 _BRACES = re.compile(r"\{([^{}]*,[^{}]*|-?\w+\.\.-?\w+(\.\.-?\w+)?)\}")
 
 _LAUNCHER = (
@@ -41,7 +43,11 @@ def shell_for(text: str) -> tuple[str, ...]:
 def bash_syntax(text: str) -> str:
     """A piece of the text that needs bash; empty: there is none."""
     found = outline(text)
-    pieces = [*found.of_bash, *map(_in_call, found.calls or found.loose_calls)]
+    own = {*_OWN_VARIABLE.findall(text)}
+    pieces = [
+        *(each for each in found.of_bash if each.lstrip("${") not in own),
+        *map(_in_call, found.calls or found.loose_calls),
+    ]
     return next(filter(None, pieces), "").replace(HOLE, "...")[:40]
 
 

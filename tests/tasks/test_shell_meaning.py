@@ -58,6 +58,7 @@ def test_the_syntax_of_bash_means_what_it_means_there(run: Run, text: str, stric
         "python <<'E'\nsource = {1,2}\nx = a<<<b\nE\n",
         "echo ${a:-b} ${a%.*} ${#a} $((1 + 2)) >&2",
         'find . -exec ls {} + | grep "a$"',
+        "UID=$(id -u); echo $UID ${UID}",
         "[ a = b ] && echo -n source",
     ],
 )
