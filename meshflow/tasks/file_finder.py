@@ -15,6 +15,7 @@ from meshflow.tasks.file_names import anchored, parse_name
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_rows import Rows, join_rows
+from meshflow.volumes.keys import is_plain
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import locate
 from meshflow.volumes.volume import Volume
@@ -47,6 +48,8 @@ class FileFinder(Step):
 
     def _anchor_names(self) -> None:
         self._pattern = anchored(self._pattern, self._volume)
+        if not is_plain(self._pattern):
+            self._locate = locate  # Nodes that lack it refuse the step. They would find nothing.
 
     def _static_patterns(self, values: Any) -> list[Pattern]:
         return self._searched

@@ -1,5 +1,7 @@
 """Nothing is lost with a working folder in silence; optional outputs; replaced files."""
 
+import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -109,3 +111,40 @@ def test_gc_removes_replaced_files_of_their_age(lab: Volume) -> None:
         assert said in CliRunner().invoke(gc, ["--old-files", lab.url, *options]).output
         assert len([*Path(lab.url, ".meshflow/old").iterdir()]) == left
     assert Path(lab.url, "raw.txt").read_text() == "new"
+
+
+FLOW = """
+from pathlib import Path
+from meshflow import ShellTask, Volume, find_files, optional, workflow
+
+HERE = Path(__file__).parent
+command = "grep $word $raw > found && mv found $hit || rm found"
+pick = ShellTask("pick", command, inputs={"raw": HERE / "raw/$sample"}, outputs={"hit": optional("hit/$sample")})
+table = ShellTask("table", "cat /dev/null $hit > table", inputs=["$hit"], outputs=["table"])
+
+@workflow(volume=Volume("lab", HERE / "lab"), cache=True)
+def flow(word: str):
+    table(pick.map(find_files("../raw/$sample")))
+"""
+
+
+def test_a_run_remembers_unwritten_outputs_and_tells_of_edits(tmp_path: Path) -> None:
+    project = tmp_path / "first"
+    for name, text in {"flow.py": FLOW, "raw/a": "x\n", "raw/b": "xy\n", "lab/hit/a": "old\n"}.items():
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).write_text(text)
+
+    def meshflow(*arguments: str) -> str:
+        command = [sys.executable, "-m", "meshflow", "run", str(project / "flow.py"), *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+        return done.stdout + done.stderr
+
+    assert "note: optional outputs were not written" in meshflow("word=y")
+    assert (project / "lab/table").read_text() == "xy\n"
+    (project / "lab/table").write_text("edited")
+    edited = re.search(r"note: .*table is now (\S+)\)", meshflow("word=z"))
+    assert edited
+    assert (project / "lab" / edited[1]).read_text() == "edited"
+    assert not (project / "lab/table").read_text()
+    project = project.rename(tmp_path / "second")
+    assert "nothing would run" in meshflow("word=z", "--dry-run")
