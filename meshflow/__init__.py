@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
     from meshflow.tasks.output_marks import optional, temp
+    from meshflow.tasks.sheet_reader import read_rows
     from meshflow.tasks.shell_task import ShellTask
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
@@ -102,6 +103,7 @@ __all__ = [
     "local",
     "optional",
     "progress",
+    "read_rows",
     "shared_client",
     "task",
     "temp",
@@ -144,6 +146,7 @@ _NAMES = {
     "tasks.code_task": "FunctionTask",
     "tasks.function_task": "TaskFunction task",
     "tasks.output_marks": "optional temp",
+    "tasks.sheet_reader": "read_rows",
     "tasks.shell_task": "ShellTask",
     "views.output": "Line",
     "views.plan": "RunPlan",

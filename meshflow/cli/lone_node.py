@@ -8,6 +8,7 @@ from meshflow.core.shortfall import shortfall_among
 from meshflow.errors import WorkflowError
 from meshflow.protocol.records import State
 from meshflow.protocol.resources import cpus_of
+from meshflow.session.runs.part import Part, restricted
 from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
 
 if TYPE_CHECKING:
@@ -23,17 +24,20 @@ _FIX = "lower what it needs, or say what this machine has with --memory, --gpus 
 class LoneNode:
     """The only node of this mesh, for a run of this submission."""
 
-    def __init__(self, mesh: "Mesh", submission: "Submission") -> None:
+    def __init__(self, mesh: "Mesh", submission: "Submission", part: Part) -> None:
         """Raises:
         WorkflowError: a task needs what the node lacks. If it lacks only cpus, there is a note instead.
         """
         self._mesh = mesh
         self._check_at = time.monotonic() + _CHECK_S
+        self._stuck: list[str] = []
+        """The tasks that lacked something at the last check. Then, they may still have been waiting for probes."""
         mesh.connect()
-        if unmet := unmet_needs(submission.dags.values(), mesh):
+        dags = restricted(submission, part).dags.values()
+        if unmet_needs(dags, mesh) and (unmet := unmet_needs(dags, mesh, _spared(submission, part))):
             raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}")
         slots = max(member.slots for member in mesh.living())
-        wide = [task for task in tasks_with_needs(submission.dags.values()) if cpus_of(task.needs) > slots]
+        wide = [task for task in tasks_with_needs(dags) if cpus_of(task.needs) > slots]
         if wide:
             task, others = wide[0], ", and so do other tasks" if len(wide) > 1 else ""
             hint(f"note: task {task.name!r} needs {cpus_of(task.needs)} cpus, and runs with the {slots} here{others}")
@@ -53,6 +57,24 @@ class LoneNode:
         queued = {(task.needs, task.queue): task for task in tasks if task.state is State.QUEUED}
         members = [report.member for report in self._mesh.nodes()] if queued else []
         lacks = [(task, shortfall_among(*key, members)) for key, task in queued.items()]
-        if lacks and all(lack for _, lack in lacks):
+        before, self._stuck = self._stuck, [task.name for task, lack in lacks if lack]
+        if lacks and len(self._stuck) == len(lacks) and before == self._stuck:
             task, lack = lacks[0]
             raise WorkflowError(f"task {task.title!r} {lack and lack.text}; {_FIX}")
+
+
+def _spared(submission: "Submission", part: Part) -> set[str]:
+    """The steps that may not have to run, so that they would need nothing."""
+    from meshflow.client.planner import plan  # Few runs need these.
+    from meshflow.views.plan import Prospect
+
+    if submission.has_parts:
+        return set()
+    cached = {
+        task.name for dag in submission.dags.values() for task in dag.spec.tasks if task.has_cache and task.has_files
+    }
+    if not cached and not part.only:
+        return set()
+    tasks = [(each.task.partition("[")[0], each.prospect) for each in plan(submission, part=part).tasks]
+    spared = {name for name, prospect in tasks if prospect is Prospect.LEFT_OUT or name in cached}
+    return spared - {name for name, prospect in tasks if prospect is Prospect.RUN}

@@ -9,10 +9,18 @@ from meshflow.cli.base import stacked
 
 if TYPE_CHECKING:
     from meshflow.packing.submission import Submission
+    from meshflow.session.runs.part import Part
     from meshflow.views.plan import PlannedStep, PlannedTask, RunPlan
 
 
-_HEADERS = {"kept": "KEPT", "adopted": "ADOPTED", "run": "WOULD RUN", "may_run": "MAY RUN", "fail": "WOULD FAIL"}
+_HEADERS = {
+    "kept": "KEPT",
+    "adopted": "ADOPTED",
+    "run": "WOULD RUN",
+    "may_run": "MAY RUN",
+    "fail": "WOULD FAIL",
+    "left_out": "LEFT OUT",
+}
 _MAX_STEPS = 40
 _MAX_REASONS = 5
 """For each step and prospect. JSON has all."""
@@ -23,8 +31,16 @@ plan_options = stacked(
     click.option("--adopt", is_flag=True, help="Write receipts for the outputs that exist; start no run."),
 )
 
+part_options = stacked(
+    click.option("--only", multiple=True, metavar="NAME=VALUE", help="Run only the rows with this value."),
+    click.option("--until", multiple=True, metavar="STEP", help="Run only this step, and those before it."),
+    click.option("--again", multiple=True, metavar="STEP", help="Run this step even if its result is kept."),
+)
 
-def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool, remake: bool, trace: bool) -> None:
+
+def show_plan(
+    submission: "Submission", part: "Part", output: str, *, adopts: bool, is_dry: bool, remake: bool, trace: bool
+) -> None:
     """Print the plan of a workflow. The command fails if one of its tasks would."""
     from meshflow.cli.output import print_json
     from meshflow.client.exit_codes import ExitCode
@@ -38,6 +54,7 @@ def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bo
         adopts=adopts,
         is_dry=is_dry,
         remake=remake,
+        part=part,
     )
     if output == "json":
         print_json(_document(found, is_dry=is_dry))
@@ -88,7 +105,7 @@ def _print(plan: "RunPlan", *, adopts: bool, is_dry: bool) -> None:
     summary = ", ".join(f"{total[each]} {words.get(each, _HEADERS[each].lower())}" for each in columns)
     if adopts and "adopted" not in total:
         summary = ", ".join(filter(None, ("nothing to adopt", summary)))
-    elif total.keys() <= {"kept"}:
+    elif total.keys() <= {"kept", "left_out"}:
         summary = ", ".join(filter(None, ("nothing would run", summary)))
     click.echo(f"\n{summary}; {'nothing was written' if is_dry else 'no run was started'}")
 

@@ -40,9 +40,11 @@ if TYPE_CHECKING:
     from meshflow.core.notices import Notice
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
+    from meshflow.packing.submission import Submission
     from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
     from meshflow.session.calls.calls import Calls, CallScope, Options
     from meshflow.session.calls.future import CallFuture
+    from meshflow.session.runs.part import Part
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -65,6 +67,9 @@ class SubmitOptions(TypedDict, total=False):
     environment: str | Path | None
     remake: bool
     trace: bool
+    only: Mapping[str, Any] | Sequence[str] | str | None
+    until: Sequence[str] | str | None
+    again: Sequence[str] | str | None
 
 
 class Client(Session):
@@ -310,6 +315,7 @@ class Client(Session):
         only in the batch jobs of this pool. `environment` is that of the tasks without their own, as in `NeedOptions`;
         its path starts in the current folder. With `remake`, kept results are made again if they were made with other
         versions of packages or programs. With `trace`, commands run under `strace`, as with that option of steps.
+        `only={"sample": "S41"}`, `until="align"` and `again="call"` ask for a part, as the options of the command do.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -342,6 +348,11 @@ class Client(Session):
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
         packing = {name: options.pop(name) for name in ("queue", "keep_data", "warm", "environment") if name in options}
         return self.submit_packed(find_and_pack(self, workflow, arguments, **packing), **options)
+
+    def _check_only(self, submission: "Submission", part: "Part") -> None:
+        from meshflow.client.planner import check_only
+
+        check_only(submission, part)
 
     def retry(
         self, run: str | RunHandle, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]

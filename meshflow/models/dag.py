@@ -149,11 +149,7 @@ class Dag:
         """
         graph = self._require_graph()
         names = [task.name for task in graph.tasks]
-        parents = {edge.parent for edge in graph.edges if edge.slot != FILES_SLOT}
-        has_one_sink = len(parents) == len(names) - 1
-        without_values = (AFTER_SLOT, AFTER_FILES_SLOT, FILES_SLOT, RETURN_SLOT)
-        used = {edge.parent for edge in graph.edges if edge.slot not in without_values}
-        result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
+        result, used = self._result_and_used(names)
         rows = _series(graph.tasks, series or find_series(graph.tasks, names), payloads)
         tasks = [graph.tasks[indices[0]] for indices in rows]
         fingerprints = fingerprints or Fingerprints()
@@ -192,6 +188,8 @@ class Dag:
                 needs_code=_needs_code(task) if task.job_need_functions else "",
                 row_count=task._count_rows(),
                 resumes=task._job_resumes,
+                is_eager=task._is_eager,
+                is_remover=task._is_remover,
                 limit=task._job_limit,
                 is_builtin=task._job_role == "builtin" and not task._starts_run,
                 has_cache=bool(options.cache),
@@ -199,6 +197,18 @@ class Dag:
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
         return _explained(DagSpec(*head), found, fingerprints) if payloads else DagSpec(*head)
+
+    def _result_and_used(self, names: Sequence[str]) -> tuple[str, set[int]]:
+        """The task with its result, and the tasks whose values others get."""
+        graph = self._require_graph()
+        removers = {edge.child for edge in graph.edges if graph.tasks[edge.child]._is_remover}
+        edges = [edge for edge in graph.edges if edge.child not in removers] if removers else graph.edges
+        parents = {edge.parent for edge in edges if edge.slot != FILES_SLOT} | removers
+        has_one_sink = len(parents) == len(names) - 1
+        without_values = (AFTER_SLOT, AFTER_FILES_SLOT, FILES_SLOT, RETURN_SLOT)
+        used = {edge.parent for edge in edges if edge.slot not in without_values}
+        result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
+        return result, used
 
     @staticmethod
     def make_graph(schema: Schema) -> "networkx.DiGraph[Any]":

@@ -66,7 +66,16 @@ _NOT_FINGERPRINTED = frozenset(
         *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
         *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
     )
-) | {"_job_needs", "_job_need_functions", "_job_environment", "_job_resumes", "_job_limit", "_trace"}
+) | {
+    "_job_needs",
+    "_job_need_functions",
+    "_job_environment",
+    "_job_resumes",
+    "_job_limit",
+    "_trace",
+    "_is_eager",
+    "_foretells",
+}
 
 
 class JobHandle(Protocol):
@@ -125,6 +134,8 @@ class BaseTask:
     _job_env: Mapping[str, str] = {}
     """The option `env` of a function."""
     _trace: Tracing | None = None
+    _is_eager = _is_remover = False
+    """As in `TaskSpec`."""
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _starts_run = False

@@ -104,13 +104,13 @@ class Handle(Generic[T_co]):
         return self._name
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self._name!r})"
+        return f"Handle({self._name!r})"
 
-    def __getitem__(self, key: object) -> "Handle[Any]":
+    def __getitem__(self, key: object) -> Any:
         parts = key if isinstance(key, tuple) else (key.start, key.stop, key.step) if isinstance(key, slice) else [key]
         if any(isinstance(each, Handle) for each in parts):
             self._refuse("indexed with another result", "pass both to a task that does this")
-        return Handle(self._name, self._wiring, (*self._path, key))
+        return type(self)(self._name, self._wiring, (*self._path, key))
 
     def __iter__(self) -> Iterator[Any]:
         if (count := unpacked_count(sys._getframe(1))) is None:
@@ -218,6 +218,10 @@ class Wiring:
         """Those that are checked together by a step that reads their files."""
         self.make_check: Callable[[Wiring], tuple[BaseTask, Sequence[str]] | None] | None = None
         """Gives a last task that checks the files of some steps, if they need one."""
+        self.readers: dict[str, list[str]] = {}
+        """For each step with temporary outputs: the later ones that may read them."""
+        self.finishers: list[Callable[[Wiring], None]] = []
+        """They are called when it has all tasks of the user."""
         self._parents: dict[str, list[str]] = {}
         self._name = name
         self._tasks: dict[str, BaseTask] = {}
@@ -246,6 +250,11 @@ class Wiring:
     def task(self, name: str) -> BaseTask:
         """The task that was recorded under this name."""
         return self._tasks[name]
+
+    @property
+    def tasks(self) -> Iterable[BaseTask]:
+        """All that were recorded."""
+        return self._tasks.values()
 
     def before(self, name: str) -> Iterator[str]:
         """All tasks that end before this one starts, by edges of any kind; the nearest first."""
@@ -392,6 +401,8 @@ class Wiring:
         if self.make_check is not None and (check := self.make_check(self)) is not None:
             dag.result_task = dag.result_task or (next(iter(self._last)) if len(self._last) == 1 else "")
             self.connect_files(check[1], self.add(check[0], ()))
+        for finish in self.finishers:
+            finish(self)
         dag.define({self._tasks[name]: children for name, children in self._children.items()})
         return dag
 

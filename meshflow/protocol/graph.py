@@ -86,6 +86,10 @@ class TaskSpec(NamedTuple):
     """Whether it is MeshFlow's own, such as a search for files, and so no work that people are told of."""
     has_cache: bool = False
     """Whether it has the option `cache`."""
+    is_eager: bool = False
+    """For a mapped task: whether it is split as soon as the maps that it follows are."""
+    is_remover: bool = False
+    """Whether it removes the temporary outputs of a parent. It comes `AFTER_SLOT` the steps that read them."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:
@@ -267,7 +271,13 @@ class DagSpec(Struct, tag=82):
     @property
     def new_features(self) -> list[str]:
         """What it uses that older nodes would ignore, by the names that users know."""
-        used = {"concurrency and rate": self.limits}
+        used = {
+            "concurrency and rate": self.limits,
+            "temp()": any(task.is_remover for task in self._kinds),
+            "group, join, cross and where": any(
+                task.is_builtin and task.follows and not task.is_remover for task in self._kinds
+            ),
+        }
         return [name for name, is_used in used.items() if is_used]
 
     @property
@@ -307,6 +317,9 @@ class Placement(NamedTuple):
     """The pool on whose nodes they run; empty: they run on any node."""
     is_traced: bool = False
     """Whether the programs of its tasks run under `strace`."""
+    only: tuple[str, ...] = ()
+    until: tuple[str, ...] = ()
+    """The part of the workflow that was asked for (`session/runs/part.py`)."""
 
 
 class WorkflowSpec(Struct, tag=83):

@@ -25,7 +25,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.records import State, TaskEnded, Usage, Value
+from meshflow.protocol.records import Links, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import AskFit, FitAnswer
 from meshflow.protocol.structs import Struct, field, untag
@@ -191,7 +191,8 @@ class Finished(Struct, tag=40):
 
     attempt: Attempt
     state: State
-    """COMPLETED, STOPPED (the task raised StopTask), ABORTED (AbortWorkflow), FAILED, or CANCELLED (by a Cancel)."""
+    """COMPLETED, STOPPED (the task raised StopTask), ABORTED (AbortWorkflow), FAILED, CANCELLED (by a Cancel), QUEUED
+    (a probe has found no result, or a split needs all rows), or SKIPPED (its row was not asked for)."""
     value: Value
     limit: tuple[str, ...] | None
     reason: str
@@ -221,6 +222,8 @@ class Finished(Struct, tag=40):
     """That of the list that it has returned, for pools; 0: unknown."""
     error: bytes = b""
     """What it has raised, pickled for the program that waits for the run; empty: this is not known."""
+    links: Links | None = None
+    temporary: Temporary | None = None
 
 
 class Completed(Struct, tag=49):

@@ -193,6 +193,23 @@ class TaskStarted(Struct, tag=61):
     node: NodeId
 
 
+CACHED = "cached"
+"""The beginning of the reason of a task that did not run, because its result was kept."""
+
+Links = dict[str, tuple[tuple[int, ...], ...]]
+"""For some mapped parents of a mapped task: for each of its rows, the numbers of their instances that it waits for."""
+
+
+class Temporary(Struct):
+    """The temporary outputs of a step, by their declared names."""
+
+    names: tuple[str, ...] = ()
+    absent: tuple[str, ...] = ()
+    """Those that its kept result lacks. For a probe: the inputs that are not there, and the folders above them."""
+    digest: str = ""
+    """Of the contents of all its outputs."""
+
+
 class TaskEnded(Struct, tag=62):
     """The outcome of an attempt, or the end of a task that never ran (`attempt` 0: skipped or stopped earlier)."""
 
@@ -233,6 +250,9 @@ class TaskEnded(Struct, tag=62):
     """With `retry`: the task is not to blame, so this counts neither among its retries nor among its losses."""
     error: bytes = b""
     """As in `Finished`, without `retry`."""
+    links: Links | None = None
+    """With `rows`, in place of `follows`. With `retry`: the split must wait for all instances of its parents."""
+    temporary: Temporary | None = None
 
 
 class PackStarted(Struct, tag=74):
@@ -259,6 +279,12 @@ class ValuesLost(Struct, tag=73):
     """The results of these tasks were lost with their nodes and are needed, so the tasks run again."""
 
     tasks: tuple[int, ...]
+    is_remade: bool = False
+    """Only their temporary outputs are gone, so their receipts do not count."""
+    reader: int | None = None
+    """The task that waits for these files."""
+    changed: int | None = None
+    """The results are not lost, but outdated: this task before them has made its temporary outputs differently."""
 
 
 class StopAsked(Struct, tag=63):

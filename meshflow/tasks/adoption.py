@@ -1,12 +1,9 @@
 """What a receipt can say of a step whose outputs somebody else has made. Nothing was observed, so all counts that its
 commands or its function name."""
 
-import dis
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import pairwise
-from types import FunctionType
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.check import current_state
@@ -19,6 +16,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.protocol.dependencies import FILE, POSSIBLE, Dependency, Kind
 from meshflow.tasks.command_step import CommandStep, arguments_of
 from meshflow.tasks.shell_task import ShellTask
+from meshflow.tasks.signatures import returns_nothing
 from meshflow.tasks.step import Step
 from meshflow.volumes import hdf5_links
 from meshflow.volumes.storage import Storage
@@ -30,7 +28,7 @@ _WORKING_FOLDER = "/meshflow-step-adopted"
 def assumed_values(step: Step) -> dict[str, object] | None:
     """What the step would have returned; None: only running it can tell."""
     function: Callable[..., object] | None = getattr(step, "_function", None)
-    if step.result_names == (RETURNED,) and isinstance(function, FunctionType) and _returns_nothing(function):
+    if step.result_names == (RETURNED,) and returns_nothing(function):
         return {RETURNED: (None,)}
     return {} if not step.result_names and step.has_declared_inputs_only else None
 
@@ -65,13 +63,3 @@ def linked_dependencies(storage: Storage, inputs: Iterable[str]) -> list[Depende
                 [os.path.join(f"{storage.folder}/", key)] if key.endswith(hdf5_links.SUFFIXES) else []
             )
     return found
-
-
-def _returns_nothing(function: FunctionType) -> bool:
-    for before, each in pairwise(dis.get_instructions(function)):
-        is_none = before.opname == "LOAD_CONST" and before.argval is None and not each.is_jump_target
-        if (each.opname == "RETURN_VALUE" and not is_none) or (
-            each.opname == "RETURN_CONST" and each.argval is not None
-        ):
-            return False
-    return True

@@ -104,6 +104,7 @@ class CommandStep(Step, ABC):
             vars(self).pop("_shell", None)
 
     def _warn_of_mistakes(self) -> None:
+        super()._warn_of_mistakes()
         sources = tuple(self._sources)
         if self._strict is None and sources not in _warned and any(map(is_undecided_block, sources)):
             _warned.add(sources)

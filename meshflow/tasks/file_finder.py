@@ -11,36 +11,23 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle
+from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.file_names import anchored, parse_name
 from meshflow.tasks.options import TaskOptions
-from meshflow.tasks.step import Step
-from meshflow.tasks.step_rows import Rows, join_rows
+from meshflow.tasks.table_handle import TableHandle
 from meshflow.volumes.keys import is_plain
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import locate
 from meshflow.volumes.volume import Volume
 
-_NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs", "concurrency", "rate")
-"""Defaults of a workflow that are meant for its real work."""
 
-
-class FileFinder(Step):
+class FileFinder(BuiltinStep):
     """Returns a row for each file that fits a pattern. Leftovers of earlier steps do not count, as for a `*`."""
-
-    _job_role = "builtin"
-
-    KINDS = ("code",)
-    _takes_values = False
 
     def __init__(self, name: str, pattern: str, allow_empty: bool, **options: Any) -> None:
         super().__init__(name, **options)
         self._pattern = pattern
         self._allow_empty = allow_empty
-
-    @property
-    def result_names(self) -> tuple[str, ...]:
-        """The key for its rows."""
-        return (RETURNED,)
 
     @property
     def _searched(self) -> list[Pattern]:
@@ -78,12 +65,6 @@ class FileFinder(Step):
         data[RETURNED] = ([distinct[values] for values in sorted(distinct)],)
         return Action(data)
 
-    def _with_defaults(self, defaults: Any) -> Any:
-        return super()._with_defaults({name: value for name, value in defaults.items() if name not in _NOT_INHERITED})
-
-    def _join(self, arguments: Any, keywords: Any) -> tuple[Rows, dict[str, Any]]:
-        return join_rows(self.name, ()), {}
-
     def _check_call(self) -> None:
         if self.volume is None:
             raise UsageError(
@@ -101,7 +82,7 @@ def find_files(
     allow_empty: bool = False,
     name: str = "find_files",
     **options: Unpack[TaskOptions],
-) -> Handle[list[dict[str, str]]]:
+) -> TableHandle[list[dict[str, str]]]:
     """In a workflow function, a task that returns a row for each file that fits the pattern, sorted by their values.
 
     `find_files("raw/$sample.csv")` gives `[{"sample": "a"}, {"sample": "b"}]`. Its result is never cached.

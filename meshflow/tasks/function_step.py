@@ -18,6 +18,7 @@ from meshflow.tasks.signatures import (
     injected_of,
     positional_names,
     reads_only_cpus,
+    returns_nothing,
     signature_of,
     takes,
 )
@@ -107,6 +108,10 @@ class FunctionStep(Step):
     @property
     def _takes_after(self) -> bool:
         return super()._takes_after or takes(self._function, "after")
+
+    @property
+    def _passes_rows(self) -> bool:
+        return returns_nothing(self._function)
 
     def _check_call(self) -> None:
         self._by_parameter(self._arguments, self._keywords)

@@ -23,7 +23,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
-from meshflow.models.wiring import Cell, Handle, Wiring, current_wiring
+from meshflow.models.wiring import Cell, Wiring, current_wiring
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import random_streams
 from meshflow.tasks.call_arguments import wire_argument, wire_lists
@@ -39,6 +39,7 @@ from meshflow.tasks.signatures import (
     signature_of,
     takes,
 )
+from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.wired_task import WiredTask
 
 if TYPE_CHECKING:
@@ -204,7 +205,7 @@ class TaskFunction(Generic[T]):
         options = self._options | named_options(For.STEPS, changes)
         return TaskFunction(self.function, self.name if name is None else name, **options)
 
-    def __call__(self, /, *arguments: Any, **keywords: Any) -> Handle[T]:
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> TableHandle[T]:
         """Create a task for this call, in the dag of the running workflow function. It also waits for the handles in
         `after=`, unless the function takes this keyword itself.
 
@@ -221,9 +222,9 @@ class TaskFunction(Generic[T]):
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = DecoratedTask(name, self.function, bound.args, bound.kwargs, ordered, **options)
         task._share_limit(_name_of(self.function))
-        return wiring.order(wiring.add(task, parents), after)
+        return as_table(wiring.order(wiring.add(task, parents), after))
 
-    def map(self, /, *lists: Any, **keywords: Any) -> Handle[list[T]]:
+    def map(self, /, *lists: Any, **keywords: Any) -> TableHandle[list[T]]:
         """Create a task for each element of a list that is only known during the run: `fit.map(files)`.
 
         Positional arguments are lists, arrays or generators, or tasks that will return a list or an array, and each
@@ -245,7 +246,7 @@ class TaskFunction(Generic[T]):
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = MappedTask(name, self.function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
-        return wiring.order(wiring.add(task, parents), after)
+        return as_table(wiring.order(wiring.add(task, parents), after))
 
     def _pop_after(self, keywords: dict[str, Any]) -> object:
         return keywords.pop("after") if "after" in keywords and not takes(self.function, "after") else None

@@ -10,7 +10,7 @@ import operator
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from types import MappingProxyType
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 from meshflow.errors import UsageError
 from meshflow.models.task_data import MultiTaskData, returned_by
@@ -19,7 +19,10 @@ from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import BorrowedValue, load
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps
+from meshflow.protocol.records import Links
 from meshflow.system.memory_file import MemoryFile
+from meshflow.tasks.foresight import Foresight, foreseen, foresight_of
+from meshflow.tasks.step_rows import join_rows
 from meshflow.tasks.wired_task import WiredTask
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import entries_of
@@ -34,6 +37,16 @@ _CHUNKS_HINT = "map over chunks of them instead"
 _Files = Mapping[tuple[int, str, str], tuple[FileRef, ...]]
 
 
+class Split(NamedTuple):
+    """What a mapped task has made of its lists."""
+
+    rows: list[tuple[Any, ...]]
+    labels: list[str]
+    foresight: Foresight | None = None
+    links: Links | None = None
+    """None: its instances follow those with their own numbers."""
+
+
 class Mappable(WiredTask):
     """A task that may be mapped. In its arguments, a `Cell` is the placeholder for a part of the row."""
 
@@ -42,6 +55,8 @@ class Mappable(WiredTask):
     _row: tuple[Any, ...] = ()
     _row_files: _Files = MappingProxyType({})
     """The files of the instances that this one follows."""
+    _foretells = False
+    """Whether its split passes on a `Foresight`."""
 
     @property
     def splits(self) -> tuple[str, ...] | None:
@@ -95,6 +110,35 @@ class Mappable(WiredTask):
             return rows
         return [*map(functools.partial(_with_own_streams, random_streams.UseCounter()), rows)]
 
+    def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
+        """`numbers` are those of the instances whose results are in the lists of the other mapped parents.
+
+        Raises: as `rows`, and:
+            RowsUnknown: it cannot do this with `counts` alone.
+        """
+        rows = self.rows(data, counts)
+        if not self._foretells:
+            return Split(rows, self.labels(rows))
+        parents = {at: each.task for at, each in enumerate(self._lists) if getattr(each, "task", None) in counts}
+        ahead = {at: foresight_of(data, parent, counts[parent]) for at, parent in parents.items()}
+        known = [
+            self._foresee([ahead[at].rows[index] if at in ahead else cell for at, cell in enumerate(row)])
+            for index, row in enumerate(rows)
+        ]
+        is_sure = self._passes_rows and all(each.is_sure for each in ahead.values())
+        return Split(rows, self.labels(rows), Foresight(known, is_sure))
+
+    def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
+        """What an instance with these cells is expected to return."""
+        named = dict(zip(self._column_names(), cells, strict=False))
+        scalars = {name: cell for name, cell in named.items() if isinstance(cell, str | int | float)}
+        return foreseen(scalars | join_rows(self.name, [cell for cell in cells if isinstance(cell, Mapping)]).row)
+
+    @property
+    def _passes_rows(self) -> bool:
+        """Whether it is known to return its row, with only those changes that its declaration names."""
+        return False
+
     def labels(self, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         """A short text for each row; none if all elements come later."""
         from meshflow.labels import labels_of
@@ -140,7 +184,7 @@ class Mappable(WiredTask):
         elements: Mapping[str | None, MultiTaskData] | None = None,
     ) -> None:
         """Turn this copy into the instance with that name. `elements` are the results of the instances that it follows,
-        by the names of their mapped tasks.
+        by their own names and by those of their mapped tasks.
 
         Raises:
             UsageError: one of them is missing.

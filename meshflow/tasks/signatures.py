@@ -131,3 +131,16 @@ def _reads_only_cpus(code: CodeType) -> bool:
         if is_used and ("context" in names[:-1] or (following.opname, following.argval) != ("LOAD_ATTR", "cpus")):
             return False
     return True
+
+
+def returns_nothing(function: object) -> bool:
+    """Whether its byte code shows that it only returns None."""
+    if not isinstance(function, FunctionType):
+        return False
+    for before, each in pairwise(dis.get_instructions(function)):
+        is_none = before.opname == "LOAD_CONST" and before.argval is None and not each.is_jump_target
+        if (each.opname == "RETURN_VALUE" and not is_none) or (
+            each.opname == "RETURN_CONST" and each.argval is not None
+        ):
+            return False
+    return True

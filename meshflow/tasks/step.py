@@ -23,7 +23,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.option_table import For, named_options, names_for, read_options
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
-from meshflow.models.wiring import Cell, Handle, ValueOf, current_wiring
+from meshflow.models.wiring import Cell, ValueOf, current_wiring
 from meshflow.moved import former_names
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
@@ -35,6 +35,7 @@ from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
 from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.step_rows import check_rows
+from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.variables import Variables
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, is_tree
@@ -74,16 +75,12 @@ class Step(CallableStep):
 
     _FOLDER_OPTION: ClassVar[str] = ""
     """Its option for a working folder, which is also an attribute; empty: it has none."""
-    _takes_values: ClassVar[bool] = True
-    """Whether it takes values by name, and passes on a row. A function takes and returns anything."""
 
     _log: Log | None = None
     _copy_inputs = True
     _optional: OptionalOutputs | None = None
     _scratch: Sequence[str] = ()
     _strict: bool | None = None
-    _temporary: tuple[str, ...] = ()
-    """Those of its outputs, as they are written, that are marked with `temp`."""
     _names: tuple[bool, list[str]] | None = None
     """In the copies of `copier`: `has_declared_inputs_only` and `_key_names`."""
     _earlier_written: tuple[str, ...] = ()
@@ -211,7 +208,7 @@ class Step(CallableStep):
         options = with_defaults(defaults, {"env": self._own_env})
         return self._changed(self.name, {name: options[name] for name in defaults if name not in given})
 
-    def __call__(self, /, *rows: Any, **values: Any) -> Handle[Any]:
+    def __call__(self, /, *rows: Any, **values: Any) -> TableHandle[Any]:
         """Create a task for this step, in the dag of the running workflow function. Its result is its row.
 
         Positional arguments are rows, lists of rows, or tasks that will return these. A list is merged: each of its
@@ -223,12 +220,12 @@ class Step(CallableStep):
         """
         return self._wire(rows, values, is_mapped=False)
 
-    def map(self, /, *lists: Any, **values: Any) -> Handle[list[Any]]:
+    def map(self, /, *lists: Any, **values: Any) -> TableHandle[list[Any]]:
         """Create a task for each row of a list. Several lists are joined by position. Keyword arguments are values for
         all rows. Raises as a call."""
         return self._wire(lists, values, is_mapped=True)
 
-    def _wire(self, arguments: Sequence[Any], keywords: Mapping[str, Any], *, is_mapped: bool) -> Handle[Any]:
+    def _wire(self, arguments: Sequence[Any], keywords: Mapping[str, Any], *, is_mapped: bool) -> TableHandle[Any]:
         from meshflow.tasks.step_wiring import add_step  # Task processes do not need it.
 
         if (wiring := current_wiring()) is None:
@@ -240,7 +237,7 @@ class Step(CallableStep):
         after = None if self._takes_after else values.pop("after", None)
         step = self._with_defaults(wiring.defaults)
         step._anchor_names()
-        return add_step(wiring, step, arguments, values, after, is_mapped=is_mapped)
+        return as_table(add_step(wiring, step, arguments, values, after, is_mapped=is_mapped))
 
     def _anchor_names(self) -> None:
         """Spell the names of its files in the volume as keys, so that they can be compared with those of others."""
@@ -256,6 +253,10 @@ class Step(CallableStep):
                 self._temporary = tuple(anchored(text, self._volume) for text in self._temporary)
         if self._log:
             self._log = Log(FileName(anchored(self._log.name.text, self._volume)))
+
+    @property
+    def _passes_rows(self) -> bool:
+        return self._takes_values
 
     @property
     def _takes_after(self) -> bool:
@@ -390,6 +391,10 @@ class Step(CallableStep):
         self._inputs.check(self.name, {*names, *self._vars})
         self._outputs.check(self.name, {*names, *self._vars, *self._inputs.labels})
         self._check_volume()
+
+    def _warn_of_mistakes(self) -> None:
+        if self._temporary and self._call is None:
+            raise UsageError(f"task {self.name!r} has a temp() output, so it must be called in a @workflow function")
 
     def _check_volume(self) -> None:
         if (self._outputs or self._log) and self._volume is None:

@@ -13,20 +13,22 @@ import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
 from meshflow.tasks.file_names import FileName, FileNames, anchored
+from meshflow.tasks.foresight import Late, foreseen
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.output_check import written_twice
 from meshflow.tasks.row_files import MergedMap, without_rejected
 from meshflow.tasks.step_files import FileSearch, StepFiles
 from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_rows
+from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
+from meshflow.volumes.output_files import OUTPUTS_KEY, TEMPORARY_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
@@ -57,11 +59,15 @@ class UniqueOutputs:
             for index, row in rows.items():
                 values = {each: row[each] for each in varying if each in row}
                 for key in name.patterns(values) if self.is_closed or len(values) == len(varying) else ():
-                    if (other := first.setdefault(key, index)) != index:
-                        raise UsageError(
-                            f"rows {other} ({rows[other]!r:.200}) and {index} ({row!r:.200}) of task {self.task!r} "
-                            f"would both write {key!r}; put a placeholder for what tells them apart into {name.text!r}"
-                        )
+                    if (other := first.setdefault(key, index)) == index:
+                        continue
+                    advice = f"put a placeholder for what tells them apart into {name.text!r}"
+                    if lacking := [each for each in varying if each not in row]:
+                        advice = f"they have no value {lacking[0]!r}, only {', '.join(map(str, row))}; {advice}"
+                    raise UsageError(
+                        f"rows {other} ({rows[other]!r:.200}) and {index} ({row!r:.200}) of task {self.task!r} "
+                        f"would both write {key!r}; {advice}"
+                    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +112,15 @@ class CallableStep(Mappable):
     """The part of a `Step` that connects it with the calls around it. It does nothing in a `Dag` that is defined by a
     schema, where a step passes on all data."""
 
+    _takes_values: ClassVar[bool] = True
+    """Whether it takes values by name, and passes on a row. A function takes and returns anything."""
+
     # Most steps have no files.
     _inputs = FileNames(())
     _outputs = FileNames(())
     _volume: Volume | None = None
+    _temporary: tuple[str, ...] = ()
+    """Those of its outputs, as they are written, that are marked with `temp`."""
     _call: StepCall | None = None
     _bound: BoundCall | None = None
     _workflow_values: Mapping[str, Any] = MappingProxyType({})
@@ -161,6 +172,13 @@ class CallableStep(Mappable):
         if not earlier or not self._inputs:
             return rows
         return [_with_files(cells, self._needed_files(row, earlier)) for row, cells in zip(known, rows, strict=True)]
+
+    def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
+        rows = self._join(cells, {})[0]
+        unsure = [name for name, values in rows.conflicts.items() if any(each is Late for each in values)]
+        return foreseen(
+            rows.row, (*unsure, *self._outputs.labels, *(each for each in self.result_names if each != RETURNED))
+        )
 
     def _needed_files(self, row: Mapping[str, Any], earlier: OutputFiles) -> Entries:
         values = {name: value for name, value in row.items() if name not in self._keywords}
@@ -216,7 +234,16 @@ class CallableStep(Mappable):
     def _attempt(self, arguments: Any) -> tuple[Action | None, BaseException | None]:
         if self._lacks_row(self._row):
             return None, StopTask("the task before it has made no row")
-        return super()._attempt(arguments)
+        action, raised = super()._attempt(arguments)
+        if isinstance(raised, UnresolvedName) and self._bound is not None and self._bound.rows.row:
+            raised.add_note(f"its row has {', '.join(map(str, self._bound.rows.row))}")
+        return action, raised
+
+    @property
+    def _temporary_names(self) -> list[str]:
+        """Its temporary outputs with their values, once it has looked at its files."""
+        files = self._bound and self._bound.files
+        return [str(name) for text in self._temporary for name in files.by_output[text]] if files else []
 
     def _finalize_result(self, action: Action) -> Action:
         """A call passes on its row and its files. One that was stopped has no row."""
@@ -236,6 +263,8 @@ class CallableStep(Mappable):
             result[RETURNED] = (bound.rows.row | paths | values,)
         if files := bound.carried | own:
             result[OUTPUTS_KEY] = files
+        if temporary := {*self._temporary_names}:
+            result[TEMPORARY_KEY] = {name: files for (_, _, name), files in own.items() if name in temporary}
         return super()._finalize_result(Action(MultiTaskData(dataset=TaskData(result)), limit=action.limit))
 
 

@@ -11,6 +11,7 @@ Invariants:
    compared, and is in its key.
 """
 
+import hashlib
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -28,9 +29,10 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.tasks.step import Step, value_label
+from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
-from meshflow.volumes.keys import ALL, format_keys, is_tree, without_caches
+from meshflow.volumes.keys import ALL, covering, format_keys, is_tree, without_caches
 from meshflow.volumes.plain_results import from_plain, to_plain
 from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode
 from meshflow.volumes.staging import Staging
@@ -41,6 +43,8 @@ Outputs = dict[str, tuple[FileRef, ...]]
 
 _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
+_UNSEEN = "0" * 32
+"""The beginning of the checksum of an output that was gone when its step was adopted."""
 _NO_RECEIPT = "it has no receipt"
 
 _UNNEEDED = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
@@ -64,6 +68,8 @@ class Verdict(NamedTuple):
     """None: only the cache of a mesh can have it."""
     replaced: Sequence[FileRef] = ()
     """The outputs that must be put back."""
+    absent: Sequence[str] = ()
+    """The declared names of those that are not there, and need not be."""
 
 
 class StepReceipt:
@@ -89,6 +95,7 @@ class StepReceipt:
         if step._bound is not None and access is Access.FULL and self.storage.folder is not None:
             step._bound.storage = self.storage
         self._log, self._optional = files.log, step._optional_keys(files)
+        self._temporary, self._is_called = {*step._temporary_names}, step._bound is not None
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
@@ -136,13 +143,16 @@ class StepReceipt:
             receipt = self._read_by_key()
         if receipt is None:
             return Verdict(reason)
-        outputs, replaced = {}, []
+        outputs, replaced, absent = {}, [], dict[str, None]()
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
             if state is file.state:
                 outputs[key] = file
             elif state is not None and state.sha256 == file.state.sha256:
                 outputs[key] = file._replace(state=state)
+            elif state is None and (names := self._dispensable(key, file)):
+                outputs[key] = file
+                absent.update(dict.fromkeys(names))
             elif (reason or state is not None) and self.storage.has_version(file.state.sha256):
                 outputs[key] = file
                 replaced.append(self._ref(key, file))
@@ -160,9 +170,20 @@ class StepReceipt:
         try:
             if changed := first_change(self._moved(receipt), view):
                 return Verdict(changed)
-            return Verdict("", receipt, self._result(receipt), replaced)
+            return Verdict("", receipt, self._result(receipt), replaced, [*absent])
         except Exception:  # Invariant 3.
             return Verdict("its receipt is damaged")
+
+    def _dispensable(self, key: str, file: File) -> list[str]:
+        """The declared names of an output that is temporary, or was never seen."""
+        allowed = self._outputs if file.state.sha256.startswith(_UNSEEN) else self._temporary
+        return [name for name in covering(key) if name in allowed and self._is_called]
+
+    def stand_in(self, name: str) -> tuple[FileRef, ...]:
+        """What stands for a declared output that is gone, when its step is adopted."""
+        key = f"{name}absent" if is_tree(name) else name
+        digest = hashlib.sha256(ascii((self._now.key, key)).encode()).hexdigest()
+        return (self._ref(key, File(FileState(0, _UNSEEN + digest[len(_UNSEEN) :]))),)
 
     def is_current(self, verdict: Verdict) -> bool:
         """Whether `use` has nothing to do."""
@@ -261,14 +282,14 @@ class StepReceipt:
                 edited[key] = state.sha256
         return edited
 
-    def age_warning(self, outputs: Outputs) -> str:
-        """Names an output on a folder that is older than an input, as `make` would; empty: there is none."""
+    def age_warning(self, outputs: Outputs, inputs: Iterable[str]) -> str:
+        """Names an output on a folder that is older than one of the inputs, as `make` would; empty: there is none."""
 
         def times(keys: Iterable[str]) -> list[tuple[int, str]]:
             found = {key: status_of(os.path.join(top, key)) for key in keys if (top := self.storage.folder)}
             return sorted((each.st_mtime_ns, key) for key, each in found.items() if each is not None)
 
-        made, used = times(ref.key for each in outputs.values() for ref in each), times(self._now.inputs)
+        made, used = times(ref.key for each in outputs.values() for ref in each), times(inputs)
         is_older = made and used and made[0][0] < used[-1][0]
         return f"{made[0][1]} is older than its input {used[-1][1]}" if is_older else ""
 

@@ -58,8 +58,8 @@ class Rows:
                 )
             if name in self.row:
                 found[name] = self.row[name]
-            elif columns := [_column(rows, name) for rows in self.lists if rows and all(name in row for row in rows)]:
-                is_same = all(_are_equal(each, columns[0]) for each in columns)
+            elif columns := [column(rows, name) for rows in self.lists if rows and all(name in row for row in rows)]:
+                is_same = all(are_equal(each, columns[0]) for each in columns)
                 found[name] = columns[0] if is_same else [value for each in columns for value in each]
         return found
 
@@ -93,16 +93,18 @@ def join_rows(task: str, arguments: Sequence[Any]) -> Rows:
         if isinstance(each, list | tuple):
             lists.append([one for one in each if one is not None])
         for name, value in each.items() if isinstance(each, Mapping) else ():
-            if not _are_equal(row.setdefault(name, value), value):
+            if not are_equal(row.setdefault(name, value), value):
                 conflicts[name] = row[name], value
     return Rows({name: value for name, value in row.items() if name not in conflicts}, conflicts, lists)
 
 
-def _column(rows: Sequence[Mapping[str, Any]], name: str) -> list[Any]:
+def column(rows: Sequence[Mapping[str, Any]], name: str) -> list[Any]:
+    """The values of all rows for a name, with the elements of lists in their places."""
     return [each for row in rows for each in (row[name] if type(row[name]) is list else [row[name]])]
 
 
-def _are_equal(first: Any, second: Any) -> bool:
+def are_equal(first: Any, second: Any) -> bool:
+    """In case of doubt they are not."""
     try:
         return first is second or bool(first == second)
     except Exception:  # Arrays have no single answer.

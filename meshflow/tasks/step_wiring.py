@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, cast
 from meshflow.errors import UsageError
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
 from meshflow.tasks.call_arguments import wire_argument, wire_lists
-from meshflow.tasks.mapping import inside_lists
+from meshflow.tasks.mapping import Mappable, inside_lists
 from meshflow.tasks.row_files import MergedMap
 from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs, result_argument
 from meshflow.tasks.step_writers import record_writer
+from meshflow.tasks.table_task import TableTask
 from meshflow.tasks.wired_task import WiredTask
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.patterns import Pattern
@@ -62,8 +63,7 @@ def add_step(
     if not _has_foreseeable_outputs(wiring, step, follows):
         follows = []
     sources = _sources(wiring, step)
-    reached = {each.name for parent in (step._parents if sources else ()) for each in _carried(wiring, parent)}
-    extra = [each.name for each in sources if each.name not in reached]
+    extra = _unreached(wiring, step, sources)
     if is_mapped:
         if any(_is_mapped(wiring, each) for each in extra):
             follows = []  # The split must know the rows, to give each its files.
@@ -79,6 +79,55 @@ def add_step(
         _require_unique_outputs(wiring, step)
     wiring.connect_files(extra, handle)
     return handle
+
+
+def _unreached(wiring: Wiring, step: "Step", sources: Sequence["Step"]) -> list[str]:
+    """The steps whose files it needs, and does not get from its parents. A temporary file may not be on the volume."""
+    names = [each.name for each in sources]
+    if wiring.readers or step._temporary:
+        from meshflow.tasks.temporary_readers import record_reader  # Few workflows need it.
+
+        names += record_reader(wiring, step)
+    reached = {each.name for parent in (step._parents if names else ()) for each in _carried(wiring, parent)}
+    return [name for name in dict.fromkeys(names) if name not in reached]
+
+
+def add_table(wiring: Wiring, table: TableTask, given: Sequence[Any], *, is_mapped: bool) -> Handle[Any]:
+    """Connect an operation on these lists of rows, and record it. Raises as `add_step`."""
+    verb, table._name = table.name, wiring.unique_name(table.name)
+    lists, parents = wire_lists(wiring, table.name, verb, given)
+    table._parents = tuple(wiring.ordered(parents))
+    if is_mapped:
+        table._arguments, table._lists, table._splits = (
+            tuple(map(Cell, range(len(lists)))),
+            tuple(lists),
+            tuple(parents),
+        )
+        inside = inside_lists(lists)
+        table._call = StepCall(follows=tuple(parent for parent in parents if parent not in inside))
+    else:
+        table._arguments = tuple(lists)
+        table._call = StepCall(carried=tuple(parent for parent in table._parents if not _is_mapped(wiring, parent)))
+    handle = wiring.add(table, table._parents)
+    if is_mapped:
+        _foretell(wiring, table)
+    return handle
+
+
+def _is_table(task: object) -> bool:
+    return isinstance(task, TableTask)
+
+
+def _foretell(wiring: Wiring, table: TableTask) -> None:
+    """Let the maps before it pass on their rows. Those are split at once that no function can deselect, so that wrong
+    keys are found before the work begins."""
+    for task in (table, *map(wiring.task, _chain(wiring, table.follows))):
+        assert isinstance(task, Mappable)
+        steps = [_step(wiring, name) for name in (task.name, *_followed(wiring, task.follows))]
+        task._foretells = task is not table
+        task._is_eager = all(
+            each and (each._takes_values or _is_table(each)) and not each._has_callbacks for each in steps
+        )
 
 
 def _take_workflow_values(wiring: Wiring, step: "Step") -> tuple[str, ...]:
@@ -172,7 +221,7 @@ def _sources(wiring: Wiring, step: "Step") -> list["Step"]:
     rivals = wiring.rivals.intersection(before)
     found = []
     for name in before:
-        if (earlier := _step(wiring, name)) is not None:
+        if (earlier := _step(wiring, name)) is not None and not _is_table(earlier):
             is_safe = earlier.volume == step.volume and (name not in rivals or len(rivals) == 1)
             wanted = patterns if is_safe else [*patterns, *inputs]
             if earlier._optional is not None:  # The volume may have a leftover. A label is empty in its place.
@@ -204,10 +253,12 @@ def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
     return picks
 
 
-def _chain(wiring: Wiring, follows: Sequence[str]) -> list[str]:
-    """The maps that a map follows, directly or not."""
+def _chain(wiring: Wiring, follows: Sequence[str], *, by_position: bool = False) -> list[str]:
+    """The maps that a map follows, directly or not. `by_position`: only as far as they have the same rows."""
     found = _followed(wiring, follows)
     for name in found:
+        if by_position and _is_table(wiring.task(name)):
+            continue
         found += [each for each in _followed(wiring, wiring.task(name).follows) if each not in found]
     return found
 
@@ -225,14 +276,14 @@ def _has_foreseeable_outputs(wiring: Wiring, step: "Step", follows: Sequence[str
 
 def _require_unique_outputs(wiring: Wiring, step: "Step") -> None:
     """The outputs are checked by each split that knows a part of the rows."""
-    chain = [_step(wiring, name) for name in _chain(wiring, step.follows)]
+    chain = [_step(wiring, name) for name in _chain(wiring, step.follows, by_position=True)]
     steps = [step, *filter(None, chain)]
     paths = {*step._inputs.labels, *(label for each in steps[1:] for label in each._outputs.labels)}
     names = tuple(name for name in step._written_names if paths.isdisjoint(name.placeholders))
-    roots = [each for each in steps if len(_followed(wiring, each.follows)) < len(each._lists)]
-    is_closed = len(roots) == 1 and all(each is not None and each._takes_values for each in chain)
+    roots = [each for each in steps if _is_table(each) or len(_followed(wiring, each.follows)) < len(each._lists)]
+    is_closed = len(roots) == 1 and all(each is not None and (each._takes_values or _is_table(each)) for each in chain)
     for root in roots if names else ():
         assert root._call is not None
-        is_whole = is_closed and not _followed(wiring, root.follows)
+        is_whole = is_closed and (_is_table(root) or not _followed(wiring, root.follows))
         unique = UniqueOutputs(step.name, names, (*step._keywords, *step._vars), is_whole)
         root._call = replace(root._call, unique=(*root._call.unique, unique))

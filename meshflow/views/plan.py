@@ -22,6 +22,8 @@ class Prospect(StrEnum):
     """It depends on what other tasks will make, or on the cache of the mesh."""
     FAIL = "fail"
     """It cannot start."""
+    LEFT_OUT = "left_out"
+    """`--only` does not ask for it, or for a task before it."""
 
 
 @dataclass(frozen=True, slots=True)

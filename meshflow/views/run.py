@@ -33,6 +33,7 @@ from meshflow.moved import former_names
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
+    CACHED,
     Batch,
     Claimed,
     DagEnded,
@@ -412,7 +413,7 @@ class RunView:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]
             case ValuesLost(tasks=tasks):
-                return [self._reopen(dag, dag.tasks[index], at) for index in tasks]
+                return [self._reopen(dag, dag.tasks[index], entry, at) for index in tasks]
             case StopAsked() | DagStarted() | DagRefused() | DagEnded():
                 return []
             case _:
@@ -442,8 +443,8 @@ class RunView:
         task.attempt = max(0, number - task.returns)
         dag.returned.setdefault(task.name, []).append(number)
 
-    def _reopen(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
-        if task.ended_at is not None and not task.is_reused:
+    def _reopen(self, dag: DagView, task: TaskView, entry: ValuesLost, at: float) -> JobEvent:
+        if task.ended_at is not None and not task.reason.startswith(CACHED) and not task.is_reused:
             took = _elapsed(task.started_at, task.ended_at)
             event = self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took)
             self.failed_attempts.append(replace(event, instances=len(task.instances or ())))
@@ -451,6 +452,10 @@ class RunView:
             dag.counts.reopen(has_instances=bool(task.instances))
         task.state, task.ended_at = State.WAITING, None
         reason = "its result was lost with its node and is needed, so the task runs again"
+        if entry.is_remade:
+            reason = "its temporary outputs are needed, so it runs again"
+        elif entry.changed is not None:
+            reason = f"{dag.tasks[entry.changed].name} has made its temporary outputs differently, so it may run again"
         return self._of_task(JobNotedEvent, dag, task, at, reason=reason)
 
     def _end_task(self, dag: DagView, entry: TaskEnded, at: float) -> JobEvent:

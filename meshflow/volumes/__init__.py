@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from meshflow.tasks.file_finder import find_files
+    from meshflow.tasks.output_marks import optional, temp
+    from meshflow.tasks.sheet_reader import read_rows
     from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
     from meshflow.volumes.file_ref import FileRef
     from meshflow.volumes.file_types import FileType, UnknownFileType, register_file_type
@@ -35,8 +37,11 @@ __all__ = [
     "VolumeFailed",
     "find_files",
     "load_file",
+    "optional",
+    "read_rows",
     "register_file_type",
     "save_file",
+    "temp",
 ]
 
 _MODULES = {
@@ -51,8 +56,11 @@ _MODULES = {
     "VolumeFailed": ".errors",
     "find_files": "..tasks.file_finder",
     "load_file": ".files",
+    "optional": "..tasks.output_marks",
+    "read_rows": "..tasks.sheet_reader",
     "register_file_type": ".file_types",
     "save_file": ".files",
+    "temp": "..tasks.output_marks",
 }
 
 

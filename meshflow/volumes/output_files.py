@@ -22,6 +22,9 @@ from meshflow.volumes.patterns import Pattern, with_prefix
 OUTPUTS_KEY = "meshflow.files"
 """The key in the data for the files that steps have made."""
 
+TEMPORARY_KEY = "meshflow.temporary"
+"""The key in the result of a step for its temporary outputs, by their declared names."""
+
 LEGACY_INPUTS_KEY = "meshflow.inputs"
 """A key in the data that stores of format 1 and 2 contain."""
 
@@ -135,7 +138,7 @@ def outputs_of(data: MultiTaskData, task: str) -> Iterator[FileRef]:
 def without_files(data: MultiTaskData) -> dict[object, object]:
     """The values of the default dataset that users have put there."""
     values = data.default_dataset.data if list(data) else {}
-    return {key: each for key, each in values.items() if key not in (OUTPUTS_KEY, LEGACY_INPUTS_KEY)}
+    return {key: each for key, each in values.items() if key not in (OUTPUTS_KEY, TEMPORARY_KEY, LEGACY_INPUTS_KEY)}
 
 
 def entries_of(data: Iterable[TaskData]) -> Entries:

@@ -144,6 +144,22 @@ class Uploads(FileStates):
         self.publish(draft)
         return True
 
+    def has_size(self, ref: FileRef) -> bool:
+        """Whether there is a file of this size under its key.
+
+        Raises:
+            VolumeFailed: the volume cannot be reached.
+        """
+        with self._translate_errors(f"read for {ref.key!r}"), suppress(FileNotFoundError):
+            return bool(self._file_info(ref.key)["size"] == ref.size)
+        return False
+
+    def remove(self, ref: FileRef) -> None:
+        """Remove this version of a file for good, unless another one has replaced it. Raises as `publish`."""
+        if self.has_size(ref) and self.checksum(ref.key) == ref.sha256:
+            with self._translate_errors(f"written to for {ref.key!r}"), suppress(FileNotFoundError):
+                self._fs.rm_file(self._path(ref.key))
+
     def _may_exist(self, path: str) -> bool:
         """False for most outputs on a folder, which tells this much faster than by an error."""
         return not self._is_local or self._fs.exists(path)

@@ -4,7 +4,7 @@ import gc
 import os
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,7 +18,7 @@ from meshflow.cli.arguments import (
     workflow_arguments,
 )
 from meshflow.cli.base import command, load_config
-from meshflow.cli.plan import plan_options, show_plan
+from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from meshflow.client.private_mesh import PrivateMesh
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
+    from meshflow.session.runs.part import Part
 
 
 @command("run")
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 @environment_option
 @remake_option
 @trace_option
+@part_options
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @resource_options
@@ -55,6 +57,9 @@ def run(
     environment: str | None,
     remake: bool,
     trace: bool,
+    only: tuple[str, ...],
+    until: tuple[str, ...],
+    again: tuple[str, ...],
     dry_run: bool,
     adopt: bool,
     slots: int | None,
@@ -71,15 +76,17 @@ def run(
     A result that cannot be printed whole, such as a picture, is kept in a file. The exit code tells how the run ended.
     """
     from meshflow.client.private_mesh import NodePlan, PrivateMesh
+    from meshflow.session.runs.part import Part
 
     if output_file is not None and not os.access(output_file.parent, os.W_OK | os.X_OK):
         raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
     if config is not None:
         ctx.ensure_object(dict)["config"] = config
+    part = Part.of(only, until, again)
     load = partial(load_submission, queue=queue, environment=environment, may_connect=False)
     if dry_run or adopt:
         submission = load(load_config(), workflow, [*pairs, *more])
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     resources["lowers_cpus"] = True
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
@@ -94,7 +101,18 @@ def run(
         if profile:  # At its end, Python would search the objects of the packages for garbage several times.
             gc.collect()
             rarely_collected.settle()
-        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going, remake, trace)
+        code = _follow(
+            mesh,
+            loaded,
+            submission,
+            output,
+            output_file,
+            timeout,
+            part,
+            keep_going=keep_going,
+            remake=remake,
+            trace=trace,
+        )
     ctx.exit(code)
 
 
@@ -119,9 +137,8 @@ def _follow(
     output: str,
     path: Path | None,
     timeout_s: float | None,
-    keep_going: bool,
-    remake: bool,
-    trace: bool,
+    part: "Part",
+    **flags: Any,
 ) -> "ExitCode":
     """Run a workflow and show it until it ends.
 
@@ -145,8 +162,8 @@ def _follow(
         if submission.has_needs:
             from meshflow.cli.lone_node import LoneNode
 
-            check = LoneNode(client.mesh, submission).check
-        run = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace)
+            check = LoneNode(client.mesh, submission, part).check
+        run = client.submit_packed(submission, **flags, **part._asdict())
         try:
             return exit_code_for_state(
                 follow_run(

@@ -15,7 +15,7 @@ from meshflow.cli.arguments import (
 )
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
-from meshflow.cli.plan import plan_options, show_plan
+from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.submission import load_submission
 
 
@@ -28,6 +28,7 @@ from meshflow.cli.submission import load_submission
 @trace_option
 @placement_options
 @environment_option
+@part_options
 @plan_options
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
@@ -57,6 +58,7 @@ def submit(
     delay: str | None,
     moment: str | None,
     output: str,
+    **asked: tuple[str, ...],
 ) -> None:
     """Send WORKFLOW to the mesh, and print the id of the run.
 
@@ -69,11 +71,12 @@ def submit(
     With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
     `meshflow cancel` cancels it.
     """
+    from meshflow.session.runs.part import Part
     from meshflow.session.runs.start_times import parse_delay, parse_time
 
     if delay is not None and moment is not None:
         raise click.UsageError("a run starts once: give --in or --at, not both")
-    config = load_config()
+    config, part = load_config(), Part.of(**asked)
     at = None if moment is None else parse_time(moment, form=config.settings.cli.time_format, name="--at")
     if delay is not None:
         at = datetime.now(UTC) + parse_delay(delay)
@@ -81,12 +84,12 @@ def submit(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
     if dry_run or adopt:
-        show_plan(submission, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     with open_client(config) as client:
         began_at = time.time()
         run = client.submit_packed(
-            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace
+            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace, **asked
         )
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
         summary = f"submitted {run.name}{starts}"

@@ -42,6 +42,7 @@ from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.limits import Limits
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.probes import Probes
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.setbacks import Blames, Setbacks
@@ -139,8 +140,10 @@ class DagOwner:
         self.fits = Fits(record.run, dispatcher)
         self.limits = Limits(fold) if fold.spec.limits else None
         self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
-        self._jobs = JobFactory(fold, self.blobs, log, record, settings.max_inputs_bytes, self.fits)
+        self._probes = Probes(fold, dispatcher)
+        self._jobs = JobFactory(fold, self.blobs, log, record, settings.max_inputs_bytes, self.fits, self._probes)
         self._ranking = Ranking(fold, definition, earlier)
+        self._has_needs = definition.spec.has_needs
         self._record = record
         self._definition = definition
         self._dispatcher = dispatcher
@@ -155,6 +158,8 @@ class DagOwner:
         self._takeover = TakeoverInquiry()
         self._doubted_count = 0
         """The number of answers of the store for which all jobs wait (invariant 13)."""
+        self._outdated: dict[int, None] = {}
+        """The tasks that were taken back with all behind them. Until they end, those are still open."""
         self._disowned: dict[int, None] = {}
         """The tasks that wait for the log (invariant 12)."""
         self._cancelled: dict[Attempt, None] = {}
@@ -181,6 +186,7 @@ class DagOwner:
             effects += [Send(member, Owned(self.run, self.log.epoch)) for member in members]
         if self._record.stop is not Stop.NONE:
             effects += self.ask_stop(self._record.stop, self._record.stop_reason)
+        effects += self._outdate()
         self._enqueue(self.fold.ready())
         alive = dict.fromkeys(members)
         for node in self.active.nodes:
@@ -209,7 +215,7 @@ class DagOwner:
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
             self._push_first([*first])
             tasks = [task for task in tasks if task not in first]
-        are_unlike = self.blobs.has_homes or fold.needs.own or self._setbacks.is_active
+        are_unlike = self.blobs.has_homes or fold.needs.own or self._setbacks.is_active or self._probes.examined
         kind = self._place if are_unlike else fold.tasks.shapes.__getitem__
         places: dict[_Place, list[int]] = {}
         for group in packs(tasks, kind, len(tasks)):
@@ -270,12 +276,12 @@ class DagOwner:
 
     def _place(self, task: int) -> _Place:
         spec = self.fold.tasks.shapes[task]
-        needs = self.fold.needs.of(task, spec)
+        needs = self._probes.needs(task)
         queue = self._queue_of(task)
         if self.fits.is_restricted or self._setbacks.is_active:
             queue = self.fits.queue(queue, self.fold.profile_of(spec), spec.payload, self._setbacks.avoided(task))
         home = self.blobs.home(task, len(self._dispatcher.serving(spec.queue)))
-        return _Place(queue, spec.priority, needs, *home)
+        return _Place(queue, spec.priority + self._probes.is_due(task), needs, *home)
 
     def _candidates(self, task: int) -> list[NodeId]:
         """The nodes that could make a further attempt at a task."""
@@ -347,7 +353,10 @@ class DagOwner:
         """Those of the tasks that need an attempt now, and can have it on that node, which has booked these `needs`.
         The others wait for another node if they need one (invariant 9)."""
         found = [*self._admitted(self.waiting_of(tasks))]
-        if own := self.fold.needs.own:  # A task that needs more by now waits in another line too.
+        if self._has_needs and (others := [task for task in found if bool(self._probes.needs(task)) != bool(needs)]):
+            self._push(others)  # One has become a probe, or is none any more.
+            found = [task for task in found if bool(self._probes.needs(task)) == bool(needs)]
+        if needs and (own := self.fold.needs.own):  # A task that needs more by now waits in another line too.
             found = [task for task in found if own.get(task, needs) == needs]
         if to not in self._dispatcher.guests:
             return found
@@ -435,6 +444,8 @@ class DagOwner:
         self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
+        if report.state is State.QUEUED:
+            return self._declined(report)
         if report.state is State.COMPLETED:
             self._jobs.chain_length.note_duration(report.ended_at - report.started_at)
         if report.length:
@@ -455,7 +466,9 @@ class DagOwner:
         self._ranking.note_end(end)
         effects = self._end_attempt(end)
         if end.rows and not end.follows:
-            self._end_kept(end, report.kept)
+            effects += self._end_kept(end, report.kept)
+        if end.temporary is not None:
+            effects += self._after_maker(end)
         if end.retry and (end.needs or end.is_excused):
             self._delayed.set(attempt.task, now)
         elif end.retry:
@@ -463,15 +476,73 @@ class DagOwner:
             self._delayed.set(attempt.task, now + wait_s)
         return effects
 
-    def _end_kept(self, split: TaskEnded, kept: Sequence[TaskEnded]) -> None:
+    def _declined(self, report: Finished) -> list[Effect]:
+        """A probe has found no result, or a split needs all rows."""
+        task = report.attempt.task
+        effects = self._end_attempt(finished_entry(report, self.fold, ""))
+        if report.links is None:
+            self._probes.examined[task] = None
+            effects += self._remake(self.fold.makers_of(report.temporary.absent if report.temporary else ()), task)
+            self._enqueue(self.waiting_of((task,)))
+        return effects
+
+    def _remake(self, makers: Sequence[int], reader: int | None = None) -> list[Effect]:
+        """Let these steps make their temporary outputs again."""
+        fold = self.fold
+        if not makers or fold.stop is not Stop.NONE:
+            return []
+        removers = [*dict.fromkeys(each for maker in makers for each in fold.removers(maker))]
+        effects = self._take_back(removers, "its files are needed again")
+        done = [each for each in map(fold.remover_of, makers) if each is not None and fold.has_result(each)]
+        for maker in makers:
+            self._outdated.pop(maker, None)
+        self._follow(self._record_entry(ValuesLost((*makers, *done), is_remade=True, reader=reader)))
+        return effects
+
+    def _after_maker(self, end: TaskEnded) -> list[Effect]:
+        """A step that nothing follows must have its outputs."""
+        if end.temporary is not None and end.temporary.absent and self.fold.is_last(end.task):
+            return self._remake([end.task])
+        return self._outdate()
+
+    def _outdate(self) -> list[Effect]:
+        """Take back all that has come from temporary files which are different now."""
+        fold, effects = self.fold, list[Effect]()
+        for maker in [*fold.temporaries.changed] if fold.stop is Stop.NONE else ():
+            why = f"{fold.tasks.names[maker]} has made its temporary files differently"
+            tasks = fold.below([maker], lambda task: task in self._outdated and not fold.states[task].is_final)
+            self._outdated.update(dict.fromkeys(tasks))
+            self._probes.forget(tasks)
+            effects += self._take_back(tasks, why)
+            done = tuple(filter(fold.has_result, tasks))
+            for task in [task for task in done if fold.tasks.shapes[task].at_most_once and not fold.is_kept(task)]:
+                reason = f"{why}, and task {fold.tasks.names[task]!r} may not run again; submit the workflow again"
+                self._follow(self._record_entry(StopAsked(Stop.STOP, State.FAILED, reason)))
+                return effects + self._stop_messages()
+            self._follow(self._record_entry(ValuesLost(done, changed=maker)))
+        return effects
+
+    def _take_back(self, tasks: Sequence[int], why: str) -> list[Effect]:
+        """End the current attempts at these tasks, through no fault of theirs."""
+        effects: list[Effect] = []
+        for task in [task for task in tasks if task in self.active]:
+            attempt, node = self.active.get(task)
+            effects += self._lose(task, why, is_excused=True)
+            self._cancelled[attempt] = None
+            self.log.add(then=[Send(node, Cancel((attempt,)))])
+        return effects
+
+    def _end_kept(self, split: TaskEnded, kept: Sequence[TaskEnded]) -> list[Effect]:
         """Log the ends of the instances that their split has answered from receipts."""
-        instances = self.fold.instances(split.task)
+        instances, effects = self.fold.instances(split.task), list[Effect]()
         for each in kept:
             if 0 <= each.task < len(instances) and self.fold.is_open(task := instances[each.task]):
                 fields = Value(each.value.inline, size_bytes=len(each.value.inline)), each.limit, each.reason
                 end = TaskEnded(task, 1, State.COMPLETED, *fields, each.started_at, each.ended_at, split.node)
-                end = replace(end, dependencies=each.dependencies)
+                end = replace(end, dependencies=each.dependencies, temporary=each.temporary)
                 self._follow(self._record_entry(end, len(end.value.inline) + len(end.dependencies)))
+                effects += self._after_maker(end)
+        return effects
 
     def _completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:
         if not self.fold.started_on.keys() >= set(report.tasks):  # invariant 6: each follows from the last
@@ -584,9 +655,7 @@ class DagOwner:
             if (candidates and is_safe and self._dispatcher.has_hosts) or self._setbacks.leaves(
                 task, sender, candidates
             ):
-                effects += self._lose(task, f"it was given up, because its node {cause}", is_excused=True)
-                self._cancelled[attempt] = None
-                self.log.add(then=[Send(sender, Cancel((attempt,)))])
+                effects += self._take_back([task], f"it was given up, because its node {cause}")
         return effects
 
     def _remake_values_of(self, holders: Sequence[NodeId]) -> None:

@@ -7,10 +7,12 @@ from meshflow.core.dispatch.fits import Fits
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.probes import Probes
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.dependencies import PROBE, REMAKE
 from meshflow.protocol.graph import Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
@@ -31,9 +33,17 @@ class JobFactory:
     """Creates the jobs of one dag run for the owner with this log."""
 
     def __init__(
-        self, run: DagRun, blobs: BlobTracker, log: RunLog, record: RunRecord, max_inputs_bytes: int, fits: Fits
+        self,
+        run: DagRun,
+        blobs: BlobTracker,
+        log: RunLog,
+        record: RunRecord,
+        max_inputs_bytes: int,
+        fits: Fits,
+        probes: Probes,
     ) -> None:
         self._fits = fits
+        self._probes = probes
         self._run = run
         self._blobs = blobs
         self._log = log
@@ -69,7 +79,7 @@ class JobFactory:
         # A result that cannot be created again must not only be on a node. A split can always be repeated.
         persist = (spec.persist or spec.at_most_once) and spec.splits is None
         fields = self._fields(task, inputs, persist=persist)
-        needs, timeout_s = run.needs.of(task, spec), spec.timeout_s
+        needs, timeout_s = self._probes.needs(task), spec.timeout_s
         if mapped := run.mapped_name(task):
             is_reusing = mapped in run.spec.reusing
             return InstanceJob(**fields, needs=needs, mapped=mapped, timeout_s=timeout_s, is_reusing=is_reusing)
@@ -100,18 +110,19 @@ class JobFactory:
     def _fields(self, task: int, inputs: tuple[Input, ...], *, persist: bool) -> "_Fields":
         run = self._run
         spec = run.tasks.shapes[task]
+        own = (PROBE,) * self._probes.is_due(task) + (REMAKE,) * (task in run.temporaries.remade)
         return {
             "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             "name": run.tasks.names[task],
             "queue": spec.queue,
             "profile": (profile := run.profile_of(spec)),
-            "refused_grade": self._fits.refused_grade((spec.queue, run.needs.of(task, spec)), profile, self._to),
+            "refused_grade": self._fits.refused_grade((spec.queue, self._probes.needs(task)), profile, self._to),
             "workflow": self._workflow,
             "payload": spec.payload,
             "inputs": inputs,
             "persist": persist,
             "trace": self._trace,
-            "forced": run.spec.forced,
+            "forced": run.spec.forced + own,
             "is_resumable": spec.resumes > 0,
         }
 

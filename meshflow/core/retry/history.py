@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.protocol import dependencies
 from meshflow.protocol.graph import DagSpec, instance_name
-from meshflow.protocol.records import Noted, SingleEntry, State, StopAsked, TaskEnded, TaskStarted
+from meshflow.protocol.records import Noted, SingleEntry, State, StopAsked, TaskEnded, TaskStarted, ValuesLost
 
 _RESULTS = (State.COMPLETED, State.STOPPED)
 _CUT_OFF = (State.LOST, State.CANCELLED)
@@ -51,6 +51,10 @@ class History(Numbering):
         self._dag_run = dag_run
         self.following: dict[int, None] = {}
         """The mapped tasks whose instances follow those of their parents."""
+        self.linked: dict[int, None] = {}
+        """Those whose instances have links to them."""
+        self._outdated: list[int] = []
+        """The mapped tasks that were split again, for other rows than their first end has."""
         self.limited: dict[int, None] = {}
         """The tasks that have selected their successors."""
         self.is_observed = spec.ingredients is not None
@@ -70,6 +74,8 @@ class History(Numbering):
             self._in_flight[entry.task] = None
         if isinstance(entry, Noted) and entry.text == dependencies.UNOBSERVED_NODE:
             self.is_observed = False
+        if isinstance(entry, ValuesLost) and entry.changed is not None:
+            self._outdated += [task for task in entry.tasks if task in self.instances]
         self._is_troubled |= isinstance(entry, StopAsked)
         if not isinstance(entry, TaskEnded):
             return
@@ -82,6 +88,8 @@ class History(Numbering):
             self.split(entry.task, len(entry.rows))
             if entry.follows:
                 self.following[entry.task] = None
+            if entry.links is not None:
+                self.linked[entry.task] = None
         is_returned = entry.state is State.CANCELLED and entry.retry  # It has not started.
         is_cut_off = entry.state in _CUT_OFF and entry.attempt > 0 and not is_returned and not entry.dependencies
         is_unobserved = is_cut_off or entry.dependencies == dependencies.UNKNOWN
@@ -109,8 +117,10 @@ class History(Numbering):
 
     def incomplete(self) -> Iterator[int]:
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
+        yield from self._outdated
         for parent, child, _ in self.spec.edges if self._completed_late else ():
-            follows = child in self.following and self.spec.tasks[parent].name in self.spec.tasks[child].follows
+            follows = self.spec.tasks[parent].name in self.spec.tasks[child].follows
+            follows = follows and (child in self.following or child in self.linked)
             if parent in self._missing and child in self._completed_late and not follows:
                 yield child
 

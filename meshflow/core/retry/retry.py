@@ -40,7 +40,7 @@ from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
+from meshflow.protocol.dependencies import ONLY, OTHER_VERSIONS, TRACE, Dependency, Kind, Record
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
@@ -552,8 +552,8 @@ class Retry:
                 (data,) = yield from self._ask(GetBlob(self._new, f"dag/{name}"))
                 assert isinstance(data, bytes), data
                 definition = self._definitions.dag(data)
-                traced = [each for each in definition.spec.forced if each == TRACE]
-                spec = replace(definition.spec, reusing=tuple(names), forced=(*self._forced, *traced))
+                lasting = [each for each in definition.spec.forced if each == TRACE or each.startswith(ONLY)]
+                spec = replace(definition.spec, reusing=tuple(names), forced=(*self._forced, *lasting))
                 yield from self._ask(PutBlob(self._new, f"dag/{name}", wire.encode(replace(definition, spec=spec))))
 
     def _copy(self, values: Sequence[Value], to: RunId | None = None) -> Steps[list[bool]]:

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable, Sequence
 from meshflow.core.retry.history import Numbering
 from meshflow.core.run.rows import whole
 from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.records import Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
+from meshflow.protocol.records import Entry, Links, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
 
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 
@@ -37,6 +37,7 @@ class PreviousDag(Numbering):
         """The values that instances get from the split lists, if they are in blobs."""
         self._followed: dict[int, list[int]] = {}
         """`{mapped task: the parents whose instances its own follow}`."""
+        self._links: dict[int, Links] = {}
         self._in_flight: dict[int, int] = {}
         self._ran: dict[int, None] = {}
         self._is_stopping = False
@@ -92,7 +93,9 @@ class PreviousDag(Numbering):
             if end.rows is not None:
                 rows = zip(self.split(end.task, len(end.rows)), end.rows, strict=True)
                 self._row_blobs.update((instance, row) for instance, row in rows if row.blob)
-            if end.follows:
+            if end.links is not None:
+                self._links[end.task] = end.links
+            if end.follows or end.links:
                 names, parents = self.spec.tasks[end.task].follows, self._parents.get(end.task, ())
                 self._followed[end.task] = [
                     each for each in parents if self.instances.get(each) and self.spec.tasks[each].name in names
@@ -169,12 +172,20 @@ class PreviousDag(Numbering):
                 if row is not None:
                     blob = whole(row)  # It may also be the result of a parent.
                     needed[row.blob if blob is row else f"{blob.blob} of {mapped}"] = mapped, blob
-                index = task - self.instances[mapped].start
-                self._need([self.instances[each][index] for each in self._followed.get(mapped, ())], needed)
+                self._need(self._elements(mapped, task - self.instances[mapped].start), needed)
                 splits = self.spec.tasks[mapped].splits or ()
                 shared = [each for each in self._parents.get(mapped, ()) if self.spec.tasks[each].name not in splits]
                 self._need(shared, needed)
         return needed
+
+    def _elements(self, mapped: int, index: int) -> list[int]:
+        """The instances that an instance follows."""
+        found: list[int] = []
+        for parent in self._followed.get(mapped, ()):
+            rows = self._links[mapped].get(self.spec.tasks[parent].name) if mapped in self._links else None
+            numbers = (index,) if mapped not in self._links else rows[index] if rows else ()
+            found += [self.instances[parent][number] for number in numbers]
+        return found
 
     def _need(self, parents: Sequence[int], needed: dict[str, tuple[int, Value]]) -> None:
         for parent in parents:

@@ -248,7 +248,7 @@ class Selection:
         places = {task.name: number for number, task in enumerate(old.tasks)}
         for mapped, instances in history.instances.items():
             number = self._number(dag, mapped)
-            if number is None or dag.rerun.get(number, FORCED) == FORCED or not instances:
+            if number is None or dag.rerun.get(number, FORCED) == FORCED or not instances or mapped in history.linked:
                 continue
             was, task = old.tasks[mapped], dag.spec.tasks[number]
             shared = [each for each in before[mapped] if each[0] not in (was.splits or ())]

@@ -24,31 +24,37 @@ Invariants:
     attempt. Of a map with `skip_failed`, and of the maps that follow it, successors get the other instances' results.
 11. A task with `always` is never skipped or blocked. After a stop, unless it is a cancellation, it starts when all
     other tasks have ended.
+12. The rows of a mapped task may have *links* to any instances of its parents, which are then the parents of its own.
+13. If a step makes its temporary outputs again (`temporaries.py`), the tasks behind it may be open again. So they and
+    their parents keep their values and rows.
 
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from meshflow.core.run.counts import Counts
-from meshflow.core.run.failures import Failures
+from meshflow.core.run.failures import LEFT_OUT, Failures
 from meshflow.core.run.needs import Needs
-from meshflow.core.run.notes import merged, with_notes
+from meshflow.core.run.notes import PARTIAL, merged, with_notes
 from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.core.run.task_graph import TaskGraph
+from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
+    CACHED,
     Claimed,
     DagEnded,
     DagRefused,
     DagStarted,
     Entry,
+    Links,
     Noted,
     PackEnded,
     PackStarted,
@@ -109,6 +115,9 @@ class DagRun(TaskGraph):
         super().__init__(spec, given, kinds)
         self._profiles = {code: profile for profile, codes in spec.other_profiles for code in codes}
         self.missing = Failures()
+        self.temporaries = Temporaries()
+        self._retained: dict[int, bool] = {}
+        """The tasks of the dag of invariant 13, each with whether all behind it are among them."""
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
         """The number of the last attempt that was started; 0: none."""
@@ -242,16 +251,19 @@ class DagRun(TaskGraph):
             [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
         )
 
-    def inputs(self, task: int) -> tuple[Input, ...]:
+    def inputs(self, task: int, of: Collection[str] | None = None) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
-        first, with the results of the instances that it follows as items."""
+        first, with the results of the instances that it follows as items. `of`: only the parents with these names."""
         row, followed, missing = self.rows.get(task), self.followed(task), self.missing.causes
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
             if self.states[parent] is State.SKIPPED or parent in missing or slot == AFTER_SLOT:
                 continue
+            if of is not None and self.tasks.names[parent] not in of:
+                continue
             if parent in followed:
-                inputs.append(Input(self.tasks.names[parent], slot, _NO_VALUE, count=len(self.instances(parent))))
+                value = self.ends[parent].value if parent in self.ends else _NO_VALUE
+                inputs.append(Input(self.tasks.names[parent], slot, value, count=len(self.instances(parent))))
                 continue
             inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value, parent in self._mapped))
             items = [item for item in self.instances(parent) if item not in missing]
@@ -277,10 +289,8 @@ class DagRun(TaskGraph):
                 return self._stop(entry.stop, entry.state, entry.reason)
             case RunEnded(state=state, reason=reason):
                 self.ended, self.end_state, self.reason = state, state, reason
-            case ValuesLost(tasks=tasks):
-                for task in tasks:
-                    self._reopen(task)
-                return Step(ready=tuple(sorted(task for task in tasks if self.is_open(task))))
+            case ValuesLost():
+                return self._lose_values(entry)
             case TasksQueued(tasks=tasks):
                 states, waiting, queued = self.states, State.WAITING, State.QUEUED
                 for task in tasks:
@@ -312,15 +322,21 @@ class DagRun(TaskGraph):
         started = self.started_on.pop(task, None)
         if entry.retry:
             self._await_retry(entry, started[2] if started else NO_NODE)
-            # After a stop during the attempt, no further attempt may start.
-            return self._end_unstarted((task,)) if self.is_halted(task) else NOTHING
+            if self.is_halted(task):  # After a stop during the attempt, no further attempt may start.
+                return self._end_unstarted((task,))
+            return NOTHING if entry.links is None else self._await_rows(task)
+        if entry.temporary is not None:
+            self.temporaries.note_end(task, entry.temporary)
+            self._retain(self.mapped_of(task))
+        if entry.reason.startswith(LEFT_OUT) and not entry.attempt:
+            self.missing.left_out[task], self._is_tolerant = None, True
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
         if entry.reason:
             self._notes = merged(self._notes, entry.reason)
         if entry.labels:
             self._labels[task] = entry.labels
         if entry.rows is not None:
-            self._add_instances(task, entry.rows, entry.follows)
+            self._add_instances(task, entry.rows, self._links_of(entry))
             self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
         elif entry.new_rows is not None:
             self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
@@ -328,7 +344,7 @@ class DagRun(TaskGraph):
             self._note_large(task, rows)
         is_renewed = entry.new_rows is not None
         if entry.rows is not None or is_renewed:
-            entry = replace(entry, rows=None, new_rows=None, labels="", needs="")
+            entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None)
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"
@@ -342,6 +358,25 @@ class DagRun(TaskGraph):
         elif entry.state not in _UNLOCKS:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
+
+    def _await_rows(self, task: int) -> Step:
+        """A split has found that it cannot follow its parents."""
+        for parent in self.followed(task):
+            if (parent, task) in self._opened:
+                del self._opened[parent, task]
+                self._pending_parents[task] += not self._is_complete(parent)
+        self._waiting[task] = None
+        self._pending_parents[task] += 1
+        return self._release_all([task])
+
+    def _retain(self, maker: int) -> None:
+        tasks = [maker]
+        for task in tasks:
+            if not self._retained.get(task):
+                self._retained[task] = True
+                tasks += [child for child in self._children[task] if child not in self._mapped]
+                for parent, _ in self._parents[task]:
+                    self._retained.setdefault(self.mapped_of(parent), False)
 
     def _tolerates(self, entry: TaskEnded) -> bool:
         """Whether the run goes on after this failure or abort."""
@@ -391,13 +426,13 @@ class DagRun(TaskGraph):
             self.held[task] = entry.value
             for parent, _ in self._parents[task]:
                 self._dependents[parent] += 1
-        else:
+        elif self.mapped_of(task) not in self._retained:
             self.rows.forget(task)
         if self._is_tolerant and self._note_missing(entry, task if cause is None else cause):
             return
         # If a task has not ended successfully, a retry of the run needs its inputs.
         is_spent = entry.state in _UNLOCKS and self.stop is Stop.NONE
-        if is_spent and self._large_rows:
+        if is_spent and self._large_rows and self.mapped_of(task) not in self._retained:
             self._unneeded += self.rows.release(task)
         if not self._is_wanted(task):
             self._release(task)
@@ -422,18 +457,63 @@ class DagRun(TaskGraph):
 
     def _is_wanted(self, task: int) -> bool:
         """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task."""
-        return bool(self._pending_children[task] or self._pending_children[self._mapped.get(task, task)])
+        mapped = self._mapped.get(task, task)
+        return bool(self._pending_children[task] or self._pending_children[mapped]) or mapped in self._retained
 
-    def _reopen(self, task: int) -> None:
-        has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
-        if not has_rows and (task not in self.ends or not self.ends[task].value.holder):
-            return
+    def _lose_values(self, entry: ValuesLost) -> Step:
+        is_lost = not entry.is_remade and entry.changed is None
+        if entry.changed is not None:
+            self.temporaries.changed.pop(entry.changed, None)
+        for task in entry.tasks:
+            has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
+            is_held = task in self.ends and bool(self.ends[task].value.holder)
+            if (has_rows or is_held) if is_lost else self.has_result(task):
+                self.losses[task] += is_lost
+                self._reopen(task, is_held=is_held)
+            if entry.is_remade and not self.tasks.shapes[task].is_remover:
+                self.temporaries.remade[task] = self._removals(task)
+                if entry.reader is not None and not self.states[task].is_final:
+                    self._add_edge(task, entry.reader, AFTER_SLOT)
+        return Step(ready=tuple(sorted(task for task in entry.tasks if self.is_open(task))))
+
+    def makers_of(self, names: Sequence[str]) -> list[int]:
+        """The steps that must run again for these missing files: those that are kept without them, or whose removers
+        have started since they ran. Any other file is only late, or lost."""
+        files = self.temporaries
+        found = {files.makers[name]: None for name in names if name in files.makers}
+        absent = {files.absent[name]: None for name in names if name in files.absent}
+        return [task for task in found if task in absent or self._is_unmade(task)]
+
+    def _is_unmade(self, maker: int) -> bool:
+        return not self.states[maker].is_final or self._removals(maker) > self.temporaries.remade.get(maker, 0)
+
+    def _removals(self, maker: int) -> int:
+        return 0 if (remover := self.remover_of(maker)) is None else self.attempts[remover]
+
+    def has_result(self, task: int) -> bool:
+        """Whether a task is done, and not for a failure."""
+        return self.states[task] in _UNLOCKS and task not in self.missing.causes
+
+    def is_kept(self, task: int) -> bool:
+        """Whether a retained task has its result without having run."""
+        return not self.ends[task].attempt or self.ends[task].reason.startswith(CACHED)
+
+    def _add_edge(self, parent: int, child: int, slot: str) -> None:
+        """It comes first among those of the child."""
+        self._parents[child] = ((parent, slot), *self._parents[child])
+        self._children[parent] = (*self._children[parent], child)
+        self._pending_children[parent] += 1
+        self._pending_parents[child] += not self._is_complete(parent)
+
+    def _reopen(self, task: int, *, is_held: bool) -> None:
+        has_rows = task in self._instances
         self.ends.pop(task, None)
         self.rows.need(task)
         self.states[task] = State.WAITING
         self.done_count -= 1
         self.counts.reopen(has_instances=bool(self.instances(task)))
-        self.losses[task] += 1
+        if self.tasks.shapes[task].always:
+            self._cleanups[task] = None
         if task in self.held:
             self._unneeded.append(self.held.pop(task))  # there may be copies
         self._limits.pop(task, None)
@@ -441,7 +521,7 @@ class DagRun(TaskGraph):
         self.missing.incomplete.pop(task, None)
         for parent, _ in self._parents[task]:
             self._pending_children[parent] += not is_counted
-            self._dependents[parent] -= not has_rows
+            self._dependents[parent] -= is_held
         mapped = self._mapped.get(task, task)
         waiting = [*self.instances(task)] if has_rows else [*self._children[task]]
         if mapped in self._instances:
@@ -462,10 +542,20 @@ class DagRun(TaskGraph):
         results = {value.blob for value in self.held.values()}
         self._unneeded += [blob for key, blob in blobs.items() if blob.holder and key not in results]
 
-    def _add_instances(self, task: int, rows: Sequence[Value], follows: bool) -> None:
-        spec, count = self.spec.tasks[task], len(rows)
-        splits = spec.splits or ()
-        shared = tuple(edge for edge in self._parents[task] if self.tasks.names[edge[0]] not in splits)
+    def _links_of(self, end: TaskEnded) -> Links:
+        if end.links is not None or not end.follows:
+            return end.links or {}
+        parents = self._to_follow(end.task)
+        return {self.tasks.names[each]: tuple(zip(range(len(self.instances(each))))) for each in parents}
+
+    def _add_instances(self, task: int, rows: Sequence[Value], links: Links) -> None:
+        spec, count, names = self.spec.tasks[task], len(rows), self.tasks.names
+        linked = [edge for edge in self._parents[task] if names[edge[0]] in links]
+        shared = tuple(
+            (parent, slot)
+            for parent, slot in self._parents[task]
+            if names[parent] not in (links if slot == AFTER_SLOT else spec.splits or ())
+        )
         added = self._instances[task] = range(self.total_count, self.total_count + count)
         for parent, _ in shared:
             self._pending_children[parent] += count
@@ -482,16 +572,27 @@ class DagRun(TaskGraph):
         self._pending_parents += [sum(not self._is_complete(parent) for parent, _ in shared)] * count
         self._parents += [shared] * count
         self._children += [()] * count
-        if follows:
-            self._followed[task] = self._to_follow(task)
-        for parent in reversed(self.followed(task)):
+        if linked and task not in self._waiting:
+            self._followed[task] = [parent for parent, _ in linked]
+        for parent in self.followed(task):
             self._open_edge(parent, task)
-            name = self.tasks.names[parent]
-            for producer, instance in zip(self._instances[parent], added, strict=False):
-                self._parents[instance] = ((producer, name), *self._parents[instance])
-                self._children[producer] = (*self._children[producer], instance)
-                self._pending_children[producer] += 1
-                self._pending_parents[instance] += not self._is_complete(producer)
+        for parent, slot in reversed(linked):
+            self._link(
+                self.instances(parent), added, links[names[parent]], slot if slot == AFTER_SLOT else names[parent]
+            )
+
+    def _link(self, parents: Sequence[int], children: range, rows: Sequence[Sequence[int]], slot: str) -> None:
+        """As `_add_edge`, for the instances of two maps."""
+        new: dict[int, list[int]] = {}
+        for child, numbers in zip(children, rows, strict=False):
+            own = [parents[number] for number in numbers if 0 <= number < len(parents)]
+            self._parents[child] = (*[(parent, slot) for parent in own], *self._parents[child])
+            for parent in own:
+                new.setdefault(parent, []).append(child)
+                self._pending_parents[child] += not self.states[parent].is_final
+        for parent, added in new.items():
+            self._children[parent] = (*self._children[parent], *added)
+            self._pending_children[parent] += len(added)
 
     def _is_complete(self, task: int) -> bool:
         """Whether a task has ended, with all its instances."""
@@ -546,23 +647,29 @@ class DagRun(TaskGraph):
             yield from () if parent in followed or slot == AFTER_SLOT else self._ended_of(parent)
 
     def _unlock(self, entry: TaskEnded, *, is_renewed: bool) -> Step:
-        """Update the children of a task that is done. Skipped and blocked tasks are processed in the same way, breadth
-        first, without recursion."""
+        """Update the children of a task that is done."""
         task, parent = entry.task, self._mapped.get(entry.task, entry.task)
         if parent != task or is_renewed:
             self._pending_instances[parent] -= 1
         if not self._children[parent] and not entry.limit and not is_renewed and not self.missing.causes:
             return NOTHING
+        released = [*self.instances(parent)] if is_renewed else self._blocked_instances(task)
+        step = self._release_all(released + self._released_by(task, entry.limit))
+        return replace(step, unknown_limits=self._unknown_limits(parent, entry)) if entry.limit else step
+
+    def _release_all(self, released: list[int]) -> Step:
+        """These tasks wait for one parent less. Skipped and blocked tasks release theirs, without recursion."""
         ready: list[int] = []
         ended: list[TaskEnded] = []
-        released = [*self.instances(parent)] if is_renewed else self._blocked_instances(task)
-        released += self._released_by(task, entry.limit)
         for child in released:
             self._pending_parents[child] -= 1
             if self._pending_parents[child] > 0 or self.states[child].is_final or child in self.started_on:
                 continue
             if self.missing.causes and (cause := self._blocker(child)) is not None:
                 reason = f"not started: task {self.tasks.names[cause]!r} failed"
+                if cause in self.missing.left_out:
+                    reason = self.left_out_reason(child)
+                    self._notes = merged(self._notes, reason)
                 ended.append(TaskEnded(child, 0, State.STOPPED, reason=reason))
                 self._become_final(ended[-1], cause)
                 if child in self._mapped:
@@ -575,7 +682,12 @@ class DagRun(TaskGraph):
                 self._become_final(ended[-1])
                 self.counts.end(ended[-1], is_mapped=False)
             released += self._released_by(child, None)
-        return Step(tuple(sorted(ready)), tuple(ended), self._unknown_limits(parent, entry))
+        return Step(tuple(sorted(ready)), tuple(ended))
+
+    def left_out_reason(self, task: int) -> str:
+        """The reason of a task that `--only` does not ask for."""
+        step = self.spec.tasks[self.mapped_of(task)]
+        return LEFT_OUT + ("" if step.is_builtin else PARTIAL.note(step.name))
 
     def _released_by(self, task: int, limit: Sequence[str] | None) -> list[int]:
         """The tasks that wait for one parent less, because this task or instance has ended with this limit."""
@@ -583,8 +695,8 @@ class DagRun(TaskGraph):
         released = [] if mapped == task else [*self._children[task]]
         if not self._pending_instances.get(mapped):
             released += self._successors(mapped)
-        elif mapped != task and task not in self.missing.causes:
-            followers = self._new_followers(mapped, limit)
+        elif task not in self.missing.causes:
+            followers = self._new_followers(task, limit)
             self._opened.update({(mapped, child): None for child in followers})
             released += followers
         return released
@@ -599,8 +711,11 @@ class DagRun(TaskGraph):
 
     def _blocker(self, task: int) -> int | None:
         """The failed task because of which this one cannot run; None: it can."""
-        causes = self.missing.causes
-        for parent, _ in () if self.tasks.shapes[task].always else self._parents[task]:
+        causes, partial, spec = self.missing.causes, self.missing.partial, self.tasks.shapes[task]
+        for parent, _ in self._parents[task] if partial and (spec.has_files or not spec.always) else ():
+            if parent in self.missing.left_out or (parent in partial and parent not in self.followed(task)):
+                return partial.get(parent, parent)
+        for parent, _ in () if spec.always else self._parents[task]:
             if parent in causes:
                 return causes[parent]
             if gaps := self.missing.instances.get(parent):

@@ -1,7 +1,7 @@
 """The tasks of a dag run that have no result, in a run that may go on without them.
 
 A run goes on after a failure if it was submitted with `keep_going`, or if the task is an instance of a map with
-`skip_failed`. Tasks with `always` run after a stop too.
+`skip_failed`. Tasks with `always` run after a stop too. What `--only` leaves out blocks others like a failure.
 
 Invariant: the inputs of these tasks, and of those that have run without them, stay until the end, for a retry.
 """
@@ -9,6 +9,9 @@ Invariant: the inputs of these tasks, and of those that have run without them, s
 from collections.abc import Callable, Sequence
 
 from meshflow.core.run.outcome import with_note
+
+LEFT_OUT = "not started: left out by --only"
+"""The beginning of the reason of such a task, and of those behind it."""
 
 _MAX_NAMED = 10
 
@@ -25,10 +28,17 @@ class Failures:
         """The failed tasks that have not stopped the run."""
         self.incomplete: dict[int, None] = {}
         """The tasks that have run although some of their inputs were missing."""
+        self.left_out: dict[int, None] = {}
+        """The tasks that were not asked for, or are behind such a task."""
+        self.partial: dict[int, int] = {}
+        """`{mapped task: one of its instances that is left out}`."""
 
     def add(self, task: int, mapped: int, cause: int) -> None:
         """A task has ended without a result. `mapped` is its mapped task, or the task itself."""
         self.causes[task] = cause
+        if cause in self.left_out:
+            self.left_out[task] = None
+            self.partial[mapped] = task
         if mapped != task:
             self.instances.setdefault(mapped, []).append(task)
 

@@ -7,6 +7,7 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.lineage import tasks_to_recompute
 from meshflow.core.run.needs import MAX_RAISES, memory_advice, memory_option, with_more_memory
 from meshflow.core.run.outcome import is_outcome
+from meshflow.core.run.readers import remover_links
 from meshflow.labels import labels_after
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
@@ -19,6 +20,10 @@ from meshflow.protocol.structs import replace
 def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     """The log entry for an attempt that ended on the node of that name."""
     task, attempt = report.attempt.task, report.attempt.attempt
+    if report.state is State.QUEUED:
+        return TaskEnded(task, attempt, State.QUEUED, retry=True, links=report.links)
+    if report.state is State.SKIPPED:
+        return TaskEnded(task, 0, State.STOPPED, reason=fold.left_out_reason(task))
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
@@ -29,12 +34,17 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
     follows = report.follows and rows is not None
     end = TaskEnded(task, attempt, state, *fields, node, retry, rows, report.usage, follows, None, report.dependencies)
+    if report.temporary is not None and state is State.COMPLETED:
+        return replace(end, temporary=report.temporary)
     if rows is None:
         return replace(end, error=report.error) if report.error and not retry else end
-    if not (count := len(fold.instances(task))):
-        return replace(end, labels=_labels(report.labels, len(rows), fold.earlier_labels(task)), needs=report.needs)
-    if len(rows) != count:
-        reason = f"its lists were lost with their node; they had {count} elements, and have {len(rows)} now"
+    if not fold.is_split(task):
+        links = remover_links(fold, task) if fold.tasks.shapes[task].is_remover else report.links
+        labels = _labels(report.labels, len(rows), fold.earlier_labels(task) if report.links is None else "")
+        return replace(end, labels=labels, needs=report.needs, links=links, follows=follows and links is None)
+    if len(rows) != (count := len(fold.instances(task))):
+        what = "made again" if fold.temporaries.remade else "lost with their node"
+        reason = f"its lists were {what}; they had {count} elements, and have {len(rows)} now"
         return replace(end, state=State.FAILED, reason=reason, rows=None)
     return replace(end, rows=None, new_rows=rows)
 

@@ -4,13 +4,11 @@ It knows no states. `DagRun` extends it, because asking another object would cos
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
-from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec
-from meshflow.protocol.records import (
-    TaskEnded,
-)
+from meshflow.protocol.graph import AFTER_SLOT, DagSpec, Tasks, TaskSpec
+from meshflow.protocol.records import TaskEnded
 
 T = TypeVar("T")
 
@@ -21,6 +19,16 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
     for task, own in some.items():
         every[task] = own
     return every
+
+
+def _reached(tasks: Iterable[int], neighbours: Callable[[int], Iterable[int]]) -> list[int]:
+    found, ahead = dict[int, None](), [*tasks]
+    for task in ahead:
+        for each in neighbours(task):
+            if each not in found:
+                found[each] = None
+                ahead.append(each)
+    return [*found]
 
 
 def _as_split(shape: TaskSpec) -> TaskSpec:
@@ -55,6 +63,8 @@ class TaskGraph:
         """`{mapped task: the parents that its instances follow}`, after the task was split."""
         self._opened: dict[tuple[int, int], None] = {}
         """The edges, as (parent, child), at which a child does not wait for further instances of the parent."""
+        self._waiting: dict[int, None] = {}
+        """The mapped tasks that could follow their parents, but whose splits need all rows."""
         self._labels: dict[int, str] = {}
         """`{mapped task: the labels of its instances, as lines}`."""
 
@@ -75,6 +85,69 @@ class TaskGraph:
     def instances(self, task: int) -> Sequence[int]:
         """The instances of a mapped task that was split."""
         return self._instances.get(task, ())
+
+    def is_split(self, task: int) -> bool:
+        """Whether a mapped task has got its instances, which may be none."""
+        return task in self._instances
+
+    def parents(self, task: int) -> Sequence[tuple[int, str | None]]:
+        """The tasks that it waits for, with the slots of their edges."""
+        return self._parents[task]
+
+    def removers(self, task: int) -> list[int]:
+        """The tasks that remove its temporary outputs, or wait for it to read those of others."""
+        return [child for child in self._children[task] if self.tasks.shapes[child].is_remover]
+
+    def remover_of(self, task: int) -> int | None:
+        """The task that removes its temporary outputs; None: there is none yet."""
+        return next((each for each in self.removers(task) if (task, AFTER_SLOT) not in self._parents[each]), None)
+
+    def is_last(self, task: int) -> bool:
+        """Whether nothing follows it, or its map, except the removers of other steps."""
+        step = self.mapped_of(task)
+        return self.remover_of(step) is None and len(self.removers(step)) == len(self._children[step])
+
+    def below(self, tasks: Iterable[int], is_end: Callable[[int], bool] = lambda _: False) -> list[int]:
+        """The tasks that get something of the results of these, directly or not. A split is among them if its rows
+        do, and stands for all its instances. The search does not go on from a task that `is_end`."""
+
+        def users(task: int) -> Iterable[int]:
+            if is_end(task):
+                return
+            mapped = self.mapped_of(task)
+            yield from self.instances(task) if task == mapped else self._children[task]
+            if self.instances(task):
+                return
+            if task != mapped:  # Once for all instances.
+                yield ~mapped
+            else:
+                yield from self._whole_users(task)
+
+        found = _reached(tasks, lambda task: users(task) if task >= 0 else self._whole_users(~task))
+        return [task for task in found if task >= 0]
+
+    def _whole_users(self, task: int) -> list[int]:
+        """The children of a task, without the splits that only hand it on to their instances."""
+        name, shapes = self.tasks.names[task], self.tasks.shapes
+        return [
+            each for each in self._successors(task) if not self.is_split(each) or name in (shapes[each].splits or ())
+        ]
+
+    def above(self, tasks: Iterable[int]) -> list[int]:
+        """The tasks and instances of whose results these get something, directly or not."""
+
+        def sources(task: int) -> Iterable[int]:
+            yield from self.instances(task)
+            yield from (parent for parent, _ in self._parents[task])
+            if task in self._mapped:
+                yield from self.row_sources(self._mapped[task])
+
+        return _reached(tasks, sources)
+
+    def row_sources(self, mapped: int) -> list[int]:
+        """The parents of a split task on whose whole results its rows depend."""
+        splits, followed = self.tasks.shapes[mapped].splits or (), self.followed(mapped)
+        return [each for each, _ in self._parents[mapped] if self.tasks.names[each] in splits and each not in followed]
 
     def unsplit(self) -> list[int]:
         """The mapped tasks that have no instances yet."""
@@ -114,7 +187,7 @@ class TaskGraph:
         return self._to_follow(task)
 
     def _to_follow(self, task: int) -> list[int]:
-        names = self.tasks.shapes[task].follows
+        names = () if task in self._waiting else self.tasks.shapes[task].follows
         parents = self._parents[task] if names else ()
         return [parent for parent, _ in parents if self.instances(parent) and self.tasks.names[parent] in names]
 
@@ -126,8 +199,10 @@ class TaskGraph:
         children = self._children[task]
         return [child for child in children if (task, child) not in self._opened] if self._opened else children
 
-    def _new_followers(self, mapped: int, limit: Sequence[str] | None) -> list[int]:
-        """The children that wait no longer for a mapped task, because an instance has ended with this limit."""
+    def _new_followers(self, task: int, limit: Sequence[str] | None) -> list[int]:
+        """The children that wait no longer for a mapped task, because it was split, or because this instance has
+        ended with this limit."""
+        mapped = self.mapped_of(task)
         name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
         children = self._children[mapped]
         return [
@@ -135,6 +210,8 @@ class TaskGraph:
             for child in children[: bisect_left(children, len(self.spec.tasks))]  # Instances come last.
             if name in shapes[child].follows
             and (mapped, child) not in self._opened
+            and child not in self._waiting
+            and (task != mapped or shapes[child].is_eager)
             and (limit is None or names[child] in limit or shapes[child].force_run)
         ]
 

@@ -90,6 +90,8 @@ class TaskEnded(Struct):
     is_unloadable: bool = False
     length: int = 0
     error: bytes = b""
+    links: records.Links | None = None
+    temporary: records.Temporary | None = None
 
 
 class TasksCompleted(Struct):

@@ -27,7 +27,7 @@ from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
-from meshflow.protocol.records import State, TaskEnded, Usage, Value
+from meshflow.protocol.records import CACHED, Links, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import Answer, GetBlob, GetField, PutBlob
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
@@ -35,9 +35,6 @@ from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
 from meshflow.values.cached_parts import read_parts, write_parts
-
-CACHED = "cached"
-"""The beginning of the reason of a task that did not run, because its result was in the cache."""
 
 _KEY_KINDS = (Kind.INPUT, Kind.INPUTS)
 """The key of a step has its input files."""
@@ -70,6 +67,8 @@ class Outcome(Struct):
     is_unloadable: bool = False
     length: int = 0
     error: bytes = b""
+    links: Links | None = None
+    temporary: Temporary | None = None
 
 
 class CacheEntry:

@@ -1,17 +1,21 @@
 """In a task process: the data that a task gets, and the rows into which a mapped task splits it."""
 
 from contextlib import suppress
+from typing import Any
 
 from meshflow.errors import PickleFailed
 from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result
-from meshflow.packing.datasets import load_data
+from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
+from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
-from meshflow.protocol.records import Value
+from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.foresight import FORESIGHT_KEY, RowsUnknown
+from meshflow.tasks.mapping import Mappable, Split
 from meshflow.volumes.output_files import OUTPUTS_KEY
 
 _STORED_BYTES = 16 * 1024 * 1024
@@ -33,7 +37,8 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
         return load_data(content_of(job.initial, files))
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
     for each in given:
-        data = empty_map_result() if each.count else load_data(content_of(each.value, files))
+        is_left_out = each.count and not (each.value.inline or each.value.blob)
+        data = empty_map_result() if is_left_out else load_data(content_of(each.value, files))
         if each.is_item:
             append_instance_result(items := inputs[-1][2], data)
             if OUTPUTS_KEY in data:
@@ -45,29 +50,45 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
 
 def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
-    elements = {each.slot: load_data(content_of(each.value, files)) for each in job.elements}
+    elements: dict[str | None, MultiTaskData] = {}
+    for each in job.elements:
+        elements[each.slot] = elements[each.task] = load_data(content_of(each.value, files))
     task.bind_instance(job.name, row_data(job.row, files), elements)
 
 
-def rows_of(
-    task: Mappable, job: TaskJob, files: dict[str, MemoryFile]
-) -> tuple[tuple[Value, ...], MemoryFile | None, str, str]:
-    """Split the lists of a mapped task. Returns its rows, the file that contains large ones, their labels, and what
-    their functions say that they need.
+def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tuple[Outcome, Split | None]:
+    """Split the lists of a mapped task. Without the second result, the job is given back until all rows are known.
 
     Raises the exceptions of `Mappable.rows` and `dump_rows`.
     """
-    rows = task.rows(input_of(job, job.name, files), {each.task: each.count for each in job.inputs if each.count})
-    labels = "\n".join(task.labels(rows))
+    counts, numbers = {each.task: each.count for each in job.inputs if each.count}, dict[str, list[int]]()
+    for parent, _, number in (each.task.rpartition("[") for each in job.inputs if each.is_item):
+        numbers.setdefault(parent, []).append(int(number[:-1]))
+    try:
+        split = task._split(input_of(job, job.name, files), counts, numbers)
+    except RowsUnknown:
+        return Outcome(State.QUEUED, "", b"", None, links={}), None
     needs = RowNeeds(f"task {task.name!r}", task.job_options.timeout, task.job_need_functions)
-    lines = "\n".join([needs.of(*row) or " " for row in rows]) if task.job_need_functions else ""
+    lines = "\n".join([needs.of(*row) or " " for row in split.rows]) if task.job_need_functions else ""
+    result = empty_map_result()
+    if task._foretells:
+        result[FORESIGHT_KEY] = split.foresight
+    rows, file = _dump(task, split.rows, job, files)
+    outcome = Outcome(State.COMPLETED, f"{len(rows)} rows", dump_inline(result), None, rows, rows_file=file)
+    return replace(outcome, labels="\n".join(split.labels), needs=lines, links=split.links), split
+
+
+def _dump(
+    task: Mappable, rows: list[tuple[Any, ...]], job: TaskJob, files: dict[str, MemoryFile]
+) -> tuple[tuple[Value, ...], MemoryFile | None]:
+    """The rows, and the file that contains large ones."""
     if job.persist:  # The owner, or other nodes, cannot use rows on nodes.
-        return _inline(task.dump_rows(rows)), None, labels, lines
+        return _inline(task.dump_rows(rows)), None
     if sum(each.value.size_bytes for each in job.inputs) <= _STORED_BYTES:
         with suppress(PickleFailed):  # They are too large, or the reason comes again.
-            return _inline(task.dump_rows(rows, _STORED_BYTES)), None, labels, lines
+            return _inline(task.dump_rows(rows, _STORED_BYTES)), None
     sources = {files[each.value.blob]: each.value for each in job.inputs if each.value.holder}
-    return *dump_rows(rows, value_key(job.attempt, persist=False), sources), labels, lines
+    return dump_rows(rows, value_key(job.attempt, persist=False), sources)
 
 
 def _inline(rows: list[bytes]) -> tuple[Value, ...]:

@@ -107,4 +107,6 @@ class _Finder:
             return None
         reason = kept.reason + version_notes(verdict.receipt.versions)
         fields = kept.state, Value(kept.value, size_bytes=len(kept.value)), kept.limit, reason
-        return TaskEnded(index, 1, *fields, started_at, time.time(), dependencies=kept.dependencies)
+        return TaskEnded(
+            index, 1, *fields, started_at, time.time(), dependencies=kept.dependencies, temporary=kept.temporary
+        )

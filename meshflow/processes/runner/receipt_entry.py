@@ -18,14 +18,15 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_data, load_data
-from meshflow.processes.runner.cache_client import CACHED, CacheEntry, Outcome, key_inputs, may_be_kept, view_of
+from meshflow.processes.runner.cache_client import CacheEntry, Outcome, key_inputs, may_be_kept, view_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import DagJob
-from meshflow.protocol.records import State
+from meshflow.protocol.records import CACHED, State
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
+from meshflow.tasks.temporary_files import made_by
 from meshflow.volumes import remarks
 from meshflow.volumes.connection import version_key
 from meshflow.volumes.keys import format_keys
@@ -109,5 +110,13 @@ def outcome_of(
     assert verdict.result is not None
     value = dump_data(step.result_with(data, verdict.result.values, verdict.result.outputs))
     record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *used])])
+    temporary = made_by(step, verdict.absent) if step._temporary or verdict.absent else None
     reason = f"{CACHED}: {verdict.receipt.origin}"
-    return Outcome(State.COMPLETED, reason, value, verdict.result.limit, dependencies=record)
+    return Outcome(
+        State.COMPLETED,
+        reason,
+        value,
+        verdict.result.limit,
+        dependencies=record,
+        temporary=temporary,
+    )

@@ -20,7 +20,7 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -44,7 +44,7 @@ from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, empty_map_result, returned_length
+from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
@@ -59,12 +59,12 @@ from meshflow.processes.runner.cache_client import Outcome
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.folder_note import FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
-from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
+from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol import records
+from meshflow.protocol.dependencies import PROBE, REMAKE
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -85,8 +85,11 @@ from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
+from meshflow.tasks.asked_rows import is_asked
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.temporary_files import lacking, made_by
 from meshflow.volumes.working_folder import spare
 
 if TYPE_CHECKING:
@@ -109,6 +112,9 @@ _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshf
 """The modules whose frames are left out at the top of a traceback."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
+
+_MUST_RUN = Outcome(State.QUEUED, "", b"", None)
+"""That of a probe."""
 
 _Files = dict[str, MemoryFile]
 """The large values of a job, by the keys of their blobs."""
@@ -362,6 +368,7 @@ class TaskRunner:
             outcome = self._attempt(self._load(job, name, files), job, name, number, files)
         except BaseException as exc:
             outcome = self._failure(exc)
+            outcome = _MUST_RUN if PROBE in job.forced else outcome  # The real attempt will tell.
         if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
             outcome = self._folder_check.apply(outcome, bundle.folder, workflow_of(job.attempt.run), ask)
@@ -424,36 +431,14 @@ class TaskRunner:
     def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
-            rows, file, labels, needs = rows_of(task, job, files)
-            observer.end()
-            kept = self._kept_rows(task, job, number, rows)
-            empty = datasets.dump_inline(empty_map_result())
-            return Outcome(
-                _COMPLETED,
-                f"{len(rows)} rows",
-                empty,
-                None,
-                rows,
-                rows_file=file,
-                labels=labels,
-                needs=needs,
-                kept=kept,
-            )
-        client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
-        if isinstance(task, Step):
+            return self._split(task, job, number, files)
+        client, data = TaskClient(self._link, number), input_of(job, name, files)
+        if isinstance(task, CallableStep):
             data = task.bind_inputs(data)
-        defined_as = name
-        if type(job) is InstanceJob:
-            defined_as = job.mapped
-            if job.is_reusing and isinstance(task, Mappable):
-                cached = cache_client.with_versions(cache_client.find_reused(client, job, task, data), job)
-        if cached is None and task.job_options.cache:
-            entry = _entry_for(client, job, task, self._bundles[job.payload], defined_as, data)
-            if name not in job.forced and defined_as not in job.forced:
-                cached = cache_client.with_versions(entry.find(data), job)
-        if cached is not None:
+        answer, entry = _answer_for(client, job, task, self._bundles[job.payload], name, data)
+        if answer is not None:
             observer.end()
-            return cached
+            return answer
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
         trace = observer.trace() if task._is_traced(job.forced) else None
@@ -489,17 +474,16 @@ class TaskRunner:
         is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
         if entry is not None and not is_interrupted:
             entry.save(outcome)
-        return outcome
+        return _with_temporary(outcome, task, job)
 
-    def _kept_rows(
-        self, task: BaseTask, job: TaskJob, number: int, rows: Sequence[Value]
-    ) -> tuple[records.TaskEnded, ...]:
-        bundle = self._bundles[job.payload]
-        if not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
-            return ()
+    def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> Outcome:
+        outcome, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
+        observer.end()
+        if not outcome.rows or not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
+            return outcome
         from meshflow.processes.runner.kept_rows import kept_rows  # Few tasks need it.
 
-        return kept_rows(TaskClient(self._link, number), job, task, bundle, rows)
+        return replace(outcome, kept=kept_rows(TaskClient(self._link, number), job, task, bundle, outcome.rows))
 
     def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
         digest = job.payload
@@ -514,6 +498,35 @@ class TaskRunner:
         if type(job) is InstanceJob and isinstance(task, Mappable):
             bind_row(task, job, files)
         return task
+
+
+def _answer_for(
+    client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
+) -> "tuple[Outcome | None, cache_client.CacheEntry | ReceiptEntry | None]":
+    """The outcome of a task that does not run now, and the place for its result."""
+    defined_as, forced = job.mapped if type(job) is InstanceJob else name, job.forced
+    is_wanted = not forced or REMAKE in forced or is_asked(task, forced)
+    entry = kept = None
+    if type(job) is InstanceJob and job.is_reusing and isinstance(task, Mappable) and REMAKE not in forced:
+        kept = cache_client.with_versions(cache_client.find_reused(client, job, task, data), job)
+    if kept is None and task.job_options.cache:
+        entry = _entry_for(client, job, task, bundle, defined_as, data)
+        if not is_wanted or not (name in forced or defined_as in forced or REMAKE in forced):
+            kept = cache_client.with_versions(entry.find(data), job)
+    if kept is not None:
+        return _with_temporary(kept, task, job), entry
+    if not is_wanted:
+        return Outcome(State.SKIPPED, "", b"", None), entry
+    if PROBE in forced:
+        store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
+        return replace(_MUST_RUN, temporary=lacking(task, data, store) if isinstance(task, Step) else None), entry
+    return None, entry
+
+
+def _with_temporary(outcome: Outcome, task: BaseTask, job: SingleJob) -> Outcome:
+    if isinstance(task, Step) and (task._temporary or REMAKE in job.forced) and outcome.temporary is None:
+        return replace(outcome, temporary=made_by(task))
+    return outcome
 
 
 def _entry_for(
@@ -557,7 +570,7 @@ def _end_frame(
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels, outcome.needs)
     last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length, outcome.error)
-    return TaskEnded(number, *first, 0, *more, *last), large
+    return TaskEnded(number, *first, 0, *more, *last, outcome.links, outcome.temporary), large
 
 
 def describe(exc: BaseException) -> str:

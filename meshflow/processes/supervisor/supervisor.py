@@ -68,7 +68,7 @@ _OUT_OF_MEMORY_S = 0.5
 
 _NODE_STOPPED = "the node was stopped"
 
-_END_STATES = (State.COMPLETED, State.STOPPED, State.ABORTED, State.FAILED)
+_END_STATES = (State.COMPLETED, State.STOPPED, State.ABORTED, State.FAILED, State.QUEUED, State.SKIPPED)
 
 TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob
 """The requests that a task may send to a store. The blobs are those of the result cache."""
@@ -466,6 +466,8 @@ class Supervisor:
                 ended.is_unloadable,
                 ended.length,
                 ended.error,
+                ended.links,
+                ended.temporary,
             ),
             large,
             persist=head.job.persists(attempt),

@@ -22,6 +22,7 @@ from meshflow.protocol.pools import Pool, own_queue
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.runs.part import Part, restricted
 from meshflow.sources.profiling import digest
 
 _ACCOUNT = re.compile(r"(?:^| )(?:-A|-P|--account)[ =]?(\S+)")
@@ -48,7 +49,7 @@ def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -
         return submission
     if spec.placement.pool:
         check_placement(submission, spec.placement, mesh)
-    return placed(submission, spec.placement)
+    return placed(restricted(submission, Part(spec.placement.only, spec.placement.until)), spec.placement)
 
 
 def remaking(submission: Submission, mesh: Mesh) -> Submission:
@@ -124,6 +125,8 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
     _check_features(submission, mesh)
     if placement.is_traced:
         refuse_older_nodes(mesh, "--trace")
+    if placement.only:
+        refuse_older_nodes(mesh, "--only")
     if (placement.is_here or placement.pool) and (submission.has_parts or is_schedule):
         refuse_older_nodes(mesh, "--here and --pool")
     if not placement.pool and sum(len(each.pools) for each in members) < 2:

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
+from meshflow.core.run.failures import LEFT_OUT
 from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
@@ -196,8 +197,10 @@ def _final_tasks(dag: "DagView") -> list["TaskView"]:
     if dag.spec is None:
         return []
     tasks, edges = dag.tasks[: len(dag.spec.tasks)], dag.spec.edges
-    inner = {edge.parent for edge in edges}
-    if dag.state is not State.COMPLETED:
+    removers = {edge.child for edge in edges if dag.spec.tasks[edge.child].is_remover}
+    edges = tuple([edge for edge in edges if edge.child not in removers])
+    inner = {edge.parent for edge in edges} | removers
+    if dag.state is not State.COMPLETED or any(task.reason.startswith(LEFT_OUT) for task in dag.tasks):
         without_results = {place for place, task in enumerate(tasks) if not _completed(dag, task)}
         inner -= {edge.parent for edge in edges if edge.child in without_results}
     elif dag.result:

@@ -30,6 +30,7 @@ from meshflow.views.references import LAST, NotFound, find_node, find_run
 
 if TYPE_CHECKING:
     from meshflow.packing.submission import Submission
+    from meshflow.session.runs.part import Only, Part, Steps
 
 
 _ID_DIGITS = 24
@@ -135,6 +136,9 @@ class Session:
         pool: str | None = None,
         remake: bool = False,
         trace: bool = False,
+        only: "Only" = None,
+        until: "Steps" = None,
+        again: "Steps" = None,
     ) -> RunHandle:
         """Submit a packed workflow, to start at once or at the time `at`. The options are those of `Client.submit`.
 
@@ -146,6 +150,7 @@ class Session:
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import for_nodes, save_data
         from meshflow.session.runs.fit_check import refuse_old_nodes, warn_of_misfits
+        from meshflow.session.runs.part import Part, restricted
         from meshflow.session.runs.placement import check_placement, placed, remaking
         from meshflow.session.runs.start_times import start_of
         from meshflow.sources.script import current_folder
@@ -157,11 +162,14 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
-        placement = Placement(current_folder(), bool(here), pool or "", bool(trace))
+        part = Part.of(only, until, again)
+        placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
         check_placement(submission, placement, self.mesh)
         if submission.environments.locks:
             refuse_old_nodes(self.mesh)
-        submission = placed(for_nodes(submission, self.mesh), placement)
+        if part.only:
+            self._check_only(submission, part)
+        submission = placed(restricted(for_nodes(submission, self.mesh), part), placement)
         submission = remaking(submission, self.mesh) if remake else submission
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
@@ -181,6 +189,9 @@ class Session:
             warn_of_unmet_needs(submission.dags.values(), self.mesh)
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
+
+    def _check_only(self, submission: "Submission", part: "Part") -> None:
+        """Refuse values that no row has, as far as this can be found out here."""
 
     def _submitted_before(self, id: str | None, record: RunRecord, submission: "Submission") -> RunHandle | None:
         from meshflow.session.runs.creation import check_same

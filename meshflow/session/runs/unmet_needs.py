@@ -1,7 +1,7 @@
 """Finds the tasks of a workflow that need more than any node has, before it runs."""
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
@@ -14,19 +14,19 @@ _LOG = logging.getLogger(__name__)
 _MAX_TOLD = 5
 
 
-def tasks_with_needs(dags: Iterable[DagDefinition]) -> Iterator[TaskSpec]:
-    """The first task for each queue and needs."""
+def tasks_with_needs(dags: Iterable[DagDefinition], without: Container[str] = ()) -> Iterator[TaskSpec]:
+    """The first task for each queue and needs, among those whose names are not in `without`."""
     seen: set[tuple[str, str]] = set()
     for dag in dags:
         for task in dag.spec.tasks if dag.spec.has_needs else ():
-            if task.needs and (task.queue, task.needs) not in seen:
+            if task.needs and task.name not in without and (task.queue, task.needs) not in seen:
                 seen.add((task.queue, task.needs))
                 yield task
 
 
-def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> list[Shortfall]:
+def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh, without: Container[str] = ()) -> list[Shortfall]:
     """What the first such tasks lack, each text with its task."""
-    tasks = [task for task in tasks_with_needs(dags) if shortfall_among(task.needs, task.queue, mesh.living())]
+    tasks = [task for task in tasks_with_needs(dags, without) if shortfall_among(task.needs, task.queue, mesh.living())]
     if tasks:
         with suppress(NoMesh):
             mesh.nodes()  # A node may have joined since this client has last heard of them.
@@ -38,4 +38,4 @@ def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> list[Shortfall]:
 def warn_of_unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> None:
     """Log a warning for each of them."""
     for lack in unmet_needs(dags, mesh):
-        _LOG.warning("%s; it waits for a node that has it: %s", lack.text, lack.fix)
+        _LOG.warning("%s; unless its result is kept, it waits for a node that has it: %s", lack.text, lack.fix)

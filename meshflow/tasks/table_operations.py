@@ -1,0 +1,240 @@
+"""What `group`, `join`, `cross` and `where` do with lists of rows, which are *tables* here.
+
+An operation first *picks* the rows from which each new row is made, and then combines them. To pick, it needs only the
+keys, so it can do so before the steps have run that add the other values.
+
+Invariant: keys are compared as texts, so `1` in a workflow is `"1"` in a sheet, and not `"001"`.
+"""
+
+import logging
+import math
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import product
+from typing import Any, ClassVar
+
+from meshflow.errors import UsageError
+from meshflow.labels import label_of
+from meshflow.tasks.foresight import Late, RowsUnknown
+from meshflow.tasks.mapping import MAX_ROWS
+from meshflow.tasks.step_rows import are_equal, column
+from meshflow.volumes.keys import format_keys
+
+_log = logging.getLogger(__name__)
+
+Row = Mapping[str, Any]
+Table = Sequence[Row]
+Pick = tuple[Sequence[int], ...]
+"""For each table, the places of the rows from which one new row is made."""
+
+_MAX_NAMED = 10
+
+
+class BadKeys(UsageError):
+    """Rows lack a key, or their keys do not match."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """`keys` are the names of the values by which it picks."""
+
+    keys: tuple[str, ...]
+    verb: ClassVar[str]
+
+    @property
+    def drops_rows(self) -> bool:
+        """Whether some rows may be in no pick."""
+        return False
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """Raises:
+        UsageError: keys are missing or do not match, or there would be too many rows.
+        RowsUnknown: a key is `Late`.
+        """
+        raise NotImplementedError
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """The new row from the rows of one pick."""
+        raise NotImplementedError
+
+    def rows(self, tables: Sequence[Table], picks: Sequence[Pick]) -> list[dict[str, Any]]:
+        """The new rows."""
+        return [
+            self.combine([[table[at] for at in places] for table, places in zip(tables, pick, strict=True)])
+            for pick in picks
+        ]
+
+    def key_of(self, row: Row) -> tuple[str, ...]:
+        """The keys of a row as texts. Raises as `picks`."""
+        return tuple([str(self._value(row, name)) for name in self.keys])
+
+    def _value(self, row: Row, name: str) -> Any:
+        """In a group, a list of equal values counts as this value."""
+        if name not in row:
+            raise BadKeys(f"{self.verb} needs {name!r}, but a row has only: {', '.join(map(str, row)) or 'nothing'}")
+        values = row[name] if type(row[name]) is list else [row[name]]
+        if any(each is Late for each in values):
+            raise RowsUnknown
+        if len({*map(str, values)}) != 1:
+            raise BadKeys(f"{self.verb} needs one value for {name!r}, but a row has {row[name]!r:.200}")
+        return values[0]
+
+    def _places(self, table: Table) -> dict[tuple[str, ...], list[int]]:
+        """The rows with each key, in the order of the first ones."""
+        found: dict[tuple[str, ...], list[int]] = {}
+        for place, row in enumerate(table):
+            for name in self.keys:
+                value = self._value(row, name)
+                if value is None or str(value) == "" or (isinstance(value, float) and math.isnan(value)):
+                    known = {each: row[each] for each in row if row[each] is not Late}
+                    raise BadKeys(f"{self.verb} needs {name!r}, which is empty in the row {label_of(known, 200)}")
+            found.setdefault(self.key_of(row), []).append(place)
+        return found
+
+    def _named(self, keys: Collection[tuple[str, ...]]) -> str:
+        texts = [" ".join(f"{name}={text}" for name, text in zip(self.keys, key, strict=True)) for key in keys]
+        return format_keys(texts, _MAX_NAMED)
+
+    def _limit(self, count: int) -> None:
+        if count > MAX_ROWS:
+            raise UsageError(f"{self.verb} would give {count} rows, but a map may have {MAX_ROWS}")
+
+
+@dataclass(frozen=True, slots=True)
+class Group(Operation):
+    """One row for each key, with a list for each other name that all its rows have."""
+
+    verb = "group"
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """As for all operations."""
+        places = self._places(tables[0])
+        spellings: dict[str, list[tuple[str, ...]]] = {}
+        for key in places:
+            spellings.setdefault("\0".join(each.strip() for each in key).casefold(), []).append(key)
+        if alike := [key for keys in spellings.values() if len(keys) > 1 for key in keys]:
+            _log.warning("these groups differ only in case or spaces: %s", self._named(alike))
+        return [(each,) for each in places.values()]
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """As for all operations."""
+        (rows,) = parts
+        others = [name for name in rows[0] if name not in self.keys and all(name in row for row in rows)]
+        return {name: self._value(rows[0], name) for name in self.keys} | {name: column(rows, name) for name in others}
+
+
+@dataclass(frozen=True, slots=True)
+class Join(Operation):
+    """One row for each pair with the same keys."""
+
+    names: tuple[str, str] | None = None
+    """The prefixes for all names of each side. None: `left` and `right`, for the names that both have."""
+    drops_unmatched: bool = False
+    verb = "join"
+
+    @property
+    def drops_rows(self) -> bool:
+        """Only if it is told to."""
+        return self.drops_unmatched
+
+    @property
+    def sides(self) -> tuple[str, str]:
+        """Its prefixes."""
+        return self.names or ("left", "right")
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """As for all operations."""
+        left, right = map(self._places, tables)
+        alone = zip(self.sides, (left.keys() - right.keys(), right.keys() - left.keys()), strict=True)
+        problems = [f"only the {side} rows have {self._named(keys)}" for side, keys in alone if keys]
+        if problems and not self.drops_unmatched:
+            raise BadKeys(
+                f"keys of a join do not match: {'; '.join(problems)}; to leave them out, give unmatched='drop'"
+            )
+        if problems and left and right and left.keys().isdisjoint(right):
+            raise BadKeys(f"no keys of a join match: {'; '.join(problems)}")
+        self._limit(sum(len(places) * len(right.get(key, ())) for key, places in left.items()))
+        pairs = sorted((one, other) for key, own in left.items() for one, other in product(own, right.get(key, ())))
+        return [((one,), (other,)) for one, other in pairs]
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """A name whose values differ is only there with the prefixes."""
+        (left,), (right,) = parts
+        both = (left.keys() & right.keys()) - {*self.keys}
+        row = {name: self._value(left, name) for name in self.keys}
+        for side, own in zip(self.sides, (left, right), strict=True):
+            named = [name for name in own if name in both or (self.names and name not in self.keys)]
+            row |= {f"{side}_{name}": own[name] for name in named}
+        for name, value in {**left, **right}.items():
+            if name in self.keys:
+                continue
+            if name in row and not are_equal(row[name], value):
+                raise UsageError(f"a join would give {name!r} twice; give it other prefixes: names=('first', 'second')")
+            if name not in both or are_equal(left[name], value):
+                row[name] = value
+            elif left[name] is Late or value is Late:
+                row[name] = Late
+        return row
+
+
+@dataclass(frozen=True, slots=True)
+class Cross(Operation):
+    """One row for each combination. The last table changes fastest."""
+
+    verb = "cross"
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """As for all operations."""
+        self._limit(math.prod(map(len, tables)))
+        return [tuple(zip(places)) for places in product(*[range(len(table)) for table in tables])]
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """As for all operations."""
+        row: dict[str, Any] = {}
+        for (own,) in parts:
+            if twice := row.keys() & own.keys():
+                raise UsageError(f"cross would give {min(twice)!r} twice, because the rows have it; use another name")
+            row |= own
+        return row
+
+
+@dataclass(frozen=True, slots=True)
+class Where(Operation):
+    """The rows that have one of the `wanted` values for each key."""
+
+    wanted: tuple[tuple[Any, ...], ...] = ()
+    allows_empty: bool = False
+    verb = "where"
+
+    @property
+    def drops_rows(self) -> bool:
+        """That is what it is for."""
+        return True
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """As for all operations."""
+        (table,) = tables
+        places = list(range(len(table)))
+        for name, wanted in zip(self.keys, self.wanted, strict=True):
+            fitting = self._fitting(table, name, wanted)
+            places = [place for place in places if fitting[place]]
+        if table and not places and not self.allows_empty:
+            raise BadKeys(
+                f"no row has {self._named([tuple([' or '.join(map(str, each)) for each in self.wanted])])}; there are "
+                f"{self._named({*map(self.key_of, table)})}; if there may be none, write allow_empty=True"
+            )
+        return [((place,),) for place in places]
+
+    def _fitting(self, table: Table, name: str, wanted: Sequence[Any]) -> list[bool]:
+        values, texts = [self._value(row, name) for row in table], {*map(str, wanted)}
+        folded, numbers = {text.casefold() for text in texts}, {each for each in wanted if not isinstance(each, str)}
+        present = {*map(str, values)}
+        if alike := [text for text in present - texts if text.strip().casefold() in folded]:
+            raise BadKeys(f"a row has {name}={min(alike)!r}, which where({name}=...) has in another spelling; use one")
+        if self.allows_empty or len(wanted) < 2 or not (unused := texts - present - {*map(str, numbers)}):
+            return [str(each) in texts or (isinstance(each, int | float) and each in numbers) for each in values]
+        raise BadKeys(f"no row has {name}={min(unused)}; if there may be none, write allow_empty=True")
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """As for all operations."""
+        return dict(parts[0][0])

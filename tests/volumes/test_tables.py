@@ -1,0 +1,232 @@
+"""Rows as tables on a mesh: `read_rows`, `group`, `join`, `cross` and `where`; and parts of such a workflow."""
+
+import pytest
+
+import meshflow
+from meshflow import ShellTask, adopt, read_rows, task
+from meshflow.core.run.notes import sentences
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from tests.patience import PATIENCE_S
+from tests.system.real_mesh import eventually, local_mesh
+from tests.volumes.pipelines import SHEET, Project, ran
+
+pytestmark = pytest.mark.system
+
+align = ShellTask(
+    "align", "grep -v BAD $raw > $bam", inputs={"raw": "raw/$sample.$lane"}, outputs={"bam": "lanes/$sample.$lane"}
+)
+merge = ShellTask("merge", "cat $bam | tr -d '\\n' > $whole", inputs=["$bam"], outputs={"whole": "merged/$sample"})
+call = ShellTask(
+    "call",
+    "(echo $contig; cat $tumour_whole $normal_whole) > $vcf",
+    inputs=["$tumour_whole", "$normal_whole"],
+    outputs={"vcf": "calls/$patient.$contig"},
+)
+table = ShellTask("table", "cat $vcfs > table", inputs={"vcfs": "calls/*"}, outputs=["table"])
+
+ALL = {"align": 5, "merge": 4, "call": 4, "table": 1}
+
+
+def somatic():
+    samples = merge.map(align.map(read_rows("samples.csv")).group("sample"))
+    pairs = samples.where(kind="tumour").join(samples.where(kind="normal"), on="patient", names=("tumour", "normal"))
+    table(call.map(pairs.cross(contig=[1, 2])))
+
+
+@task
+def judged(row):
+    return {**row, "is_good": row["sample"] != "N2"}
+
+
+@pytest.fixture(scope="module")
+def client():
+    with local_mesh(2) as client:
+        yield client
+
+
+@pytest.fixture
+def lab(client, tmp_path):
+    return Project(client, tmp_path)
+
+
+def test_pipeline_without_glue_and_its_dry_runs(lab):
+    assert lab.plan(somatic) == {"run": {"align": 5}, "may_run": {"merge": 4, "call": 4, "table": 1}}
+    assert lab.run(somatic) == ALL
+    assert lab.read("table") == "1\nT11 T12 N11 2\nT11 T12 N11 1\nT21 N21 2\nT21 N21 "
+    assert (lab.plan(somatic), lab.run(somatic)) == ({}, {})
+
+    lab.write("samples.csv", SHEET + "q,normal,N2,2\n")
+    lab.write("raw/N2.2", "new ")
+    assert lab.plan(somatic) == {"run": {"align": 1}, "may_run": {"merge": 1, "call": 2, "table": 1}}
+    assert lab.run(somatic) == {"align": 1, "merge": 1, "call": 2, "table": 1}
+    assert lab.read("calls/q.2") == "2\nT21 N21 new "
+
+
+def test_adopt_sees_through_the_operations(lab):
+    lab.run(somatic)
+    for receipt in (lab.folder / ".meshflow/receipts").iterdir():
+        receipt.unlink()
+    assert adopt(lab.flow(somatic)).counts == {"adopted": 14}
+    assert lab.run(somatic) == {}
+
+
+def test_damaged_lane_stops_only_its_patient_and_retry_does_the_rest(lab):
+    lab.write("raw/T1.2", "BAD")
+    assert lab.run(somatic, state=State.FAILED, keep_going=True) == {"align": 4, "merge": 3, "call": 2}
+    assert (lab.files("merged"), lab.files("calls")) == (["N1", "N2", "T2"], ["q.1", "q.2"])
+    lab.write("raw/T1.2", "good ")
+    again = lab.last.retry(same_code=True)
+    assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
+    assert ran(again) == {"align": 1, "merge": 1, "call": 2, "table": 1}
+
+
+def test_skip_failed_merges_no_half_sample(lab):
+    def flow():
+        merge.map(align.options(skip_failed=True).map(read_rows("samples.csv")).group("sample"))
+
+    lab.write("raw/T1.2", "BAD")
+    lab.run(flow, state=State.FAILED)
+    assert lab.files("merged") == ["N1", "N2", "T2"]
+
+
+def test_group_goes_on_while_another_sample_is_still_running(lab):
+    slow = ShellTask(
+        "align",
+        f"while [ $sample = T1 -a $lane = 1 -a ! -e {lab.folder}/go ]; do sleep 0.02; done && echo > $bam",
+        outputs={"bam": "lanes/$sample.$lane"},
+    )
+    run = lab.submit(lambda: merge.map(slow.map(read_rows("samples.csv")).group("sample")))
+    eventually(lambda: lab.files("merged") == ["N1", "N2", "T2"], "the other samples")
+    lab.write("go", "")
+    assert run.wait(PATIENCE_S) is State.COMPLETED
+
+
+def test_keys_without_partner_are_named_by_run_and_dry_run(lab):
+    lab.write("samples.csv", SHEET.replace("q,normal", "r,normal"))
+    (failure,) = [each for each in meshflow.dry_run(lab.flow(somatic)).tasks if each.prospect == "fail"]
+    assert "only the tumour rows have patient=q; only the normal rows have patient=r" in failure.why
+    lab.run(somatic, state=State.FAILED)
+    assert failure.why in lab.last.reason
+
+
+def test_key_that_a_function_adds_is_awaited(lab):
+    def flow():
+        return judged.map(align.map(read_rows("samples.csv"))).where(is_good=True).group("patient")
+
+    lab.run(flow)
+    assert [(row["patient"], row["sample"]) for row in lab.last.result()] == [("p", ["T1", "T1", "N1"]), ("q", ["T2"])]
+
+
+def test_awaited_group_is_not_made_from_a_part_of_its_rows(lab):
+    lab.write("raw/T1.2", "BAD")
+
+    def flow():
+        return merge.options(outputs={"whole": "merged/$is_good"}).map(
+            judged.map(align.map(read_rows("samples.csv"))).group("is_good")
+        )
+
+    lab.run(flow, state=State.FAILED, keep_going=True)
+    assert lab.files("merged") == []
+
+
+def test_key_that_a_function_changes_is_refused(lab):
+    @task
+    def lower(row):
+        return {**row, "sample": row["sample"].lower()}
+
+    lab.run(lambda: lower.map(read_rows("samples.csv")).group("sample"), state=State.FAILED)
+    assert "has changed from" in lab.last.reason
+
+
+def test_rows_behind_a_cross_must_not_write_one_file(lab):
+    def flow():
+        merge.map(align.map(read_rows("samples.csv")).group("sample").cross(width=[1, 2]))
+
+    lab.run(flow, state=State.FAILED)
+    assert "would both write 'merged/T1'" in lab.last.reason
+
+
+def test_headings_get_the_spelling_of_the_workflow(lab):
+    lab.write("odd.csv", "\ufeffOur samples;;\nSample;r1;Total Mass\n 007 ;raw/T1.1;1,5\n;;\n")
+    copy = ShellTask("copy", "cp $R1 $out", inputs=["$R1"], outputs={"out": "out/$sample"})
+    lab.run(lambda: copy.map(read_rows("odd.csv")))
+    assert lab.last.result() == [{"sample": "007", "R1": "raw/T1.1", "total_mass": "1,5", "out": "out/007"}]
+
+
+def test_map_is_joined_with_a_sheet_and_with_itself(lab):
+    lab.write("ages.csv", "patient,age\nq,50\np,60\n")
+
+    def flow():
+        lanes = align.map(read_rows("samples.csv"))
+        return lanes.join(lanes, on="sample").join(read_rows("ages.csv"), on="patient", names=("a", "b"))
+
+    lab.run(flow)
+    found = [(row["left_lane"], row["right_lane"], row["age"], "lane" in row) for row in lab.last.result()]
+    assert found[:2] + found[-1:] == [("1", "1", "60", True), ("1", "2", "60", False), ("1", "1", "50", True)]
+
+
+# --- parts ---
+
+
+def test_only_runs_one_patient_and_leaves_the_table_of_all(lab):
+    only = {"only": {"patient": "q"}}
+    assert lab.plan(somatic, **only)["left_out"] == {"align": 3, "merge": 2, "call": 2, "table": 1}
+    assert lab.run(somatic, **only) == {"align": 2, "merge": 2, "call": 2}
+    assert "--only has left out tasks of align, call, merge and table;" in next(sentences(lab.last.view().notes))
+    assert lab.run(somatic) == {"align": 3, "merge": 2, "call": 2, "table": 1}
+
+    whole = lab.read("table")
+    lab.write("raw/T1.1", "other ")
+    lab.write("raw/T2.1", "other ")
+    assert lab.run(somatic, only="sample=T2") == {"align": 1, "merge": 1, "call": 2}
+    assert lab.read("table") == whole
+
+
+def test_only_never_lets_skip_failed_go_on_without_a_row(lab):
+    every = ShellTask("every", "cat $bam > table", inputs=["$bam"], outputs=["table"])
+    assert lab.run(lambda: every(align.options(skip_failed=True).map(read_rows("samples.csv"))), only="sample=N1") == {
+        "align": 1
+    }
+
+
+@pytest.mark.parametrize(
+    ("part", "message"),
+    [
+        ({"only": "sample=T9"}, "no row has sample=T9; there are N1, N2, T1, T2"),
+        ({"only": "smaple=T1"}, "no row has a 'smaple'"),
+        ({"only": "T1"}, "as in sample=S41"),
+        ({"until": "merg"}, "did you mean 'merge'"),
+        ({"until": "merge", "again": "call"}, "not among the steps up to merge"),
+    ],
+)
+def test_part_that_does_not_exist_is_refused(lab, part, message):
+    with pytest.raises(UsageError, match=message):
+        lab.submit(somatic, **part)
+
+
+def test_until_and_again(lab):
+    assert lab.run(somatic, until="merge") == {"align": 5, "merge": 4}
+    assert len(lab.last.result()) == 4
+    lab.run(somatic)
+    assert lab.plan(somatic, again="merge", only="sample=N2")["run"] == {"merge": 1}
+    assert lab.run(somatic, again="merge", only="sample=N2") == {"merge": 1}
+    assert lab.run(somatic, again="merge") == {"merge": 4}
+
+
+def test_retry_keeps_to_the_part(lab):
+    lab.write("raw/T2.1", "BAD")
+    lab.run(somatic, state=State.FAILED, only="sample=T2", until="merge")
+    lab.write("raw/T2.1", "good")
+    again = lab.last.retry()
+    assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
+    assert (lab.files("merged"), lab.files("calls")) == (["T2"], [])
+
+
+def test_kept_steps_need_no_resources(lab):
+    def flow(memory: str = "10 MB"):
+        merge.options(memory=memory).map(align.options(memory=memory).map(read_rows("samples.csv")).group("sample"))
+
+    assert lab.run(flow) == {"align": 5, "merge": 4}
+    assert {each.attempt for each in lab.last.view().tasks} == {1}
+    assert lab.run(flow, {"memory": "900 TB"}) == {}
