@@ -227,15 +227,15 @@ class _DagPlanner:
         while ready:
             self._visit_from(ready)
             ready = tuple(filter(self._can_split, fold.unsplit()))
+        left_out = {*fold.missing.left_out, *(each for each in self._unasked if each not in self._findings)}
+        for task in (*left_out, *fold.below(left_out)):
+            if not fold.tasks.shapes[task].always and (task in left_out or task not in self._findings):
+                self._findings[task] = Prospect.LEFT_OUT, ""
         if self._lacks:
             self._settle_temporaries()
         for task, save in self._adoptions.items():
             if self._findings[task][0] is Prospect.ADOPTED:
                 save()
-        left_out = {*fold.missing.left_out, *(each for each in self._unasked if each not in self._findings)}
-        for task in (*left_out, *fold.below(left_out)):
-            if not fold.tasks.shapes[task].always and (task in left_out or task not in self._findings):
-                self._findings[task] = Prospect.LEFT_OUT, ""
         for task, step in enumerate(step_names(fold.tasks.names[: len(spec.tasks)])):
             yield from self._planned(task, step)
 
@@ -277,9 +277,9 @@ class _DagPlanner:
             )
         if not remade and all(fold.states[task].is_final for task in range(fold.total_count)):
             return
-        stuck = [task for task, (prospect, _) in findings.items() if prospect is Prospect.FAIL]
+        stuck = [task for task, (prospect, _) in findings.items() if prospect in (Prospect.FAIL, Prospect.LEFT_OUT)]
         for task, why in tasks_in_doubt(fold, [*remade], [*running, *stuck, *self._unasked]).items():
-            if findings.get(task, (None,))[0] not in (None, Prospect.RUN):
+            if findings.get(task, (None,))[0] not in (None, Prospect.RUN, Prospect.LEFT_OUT):
                 findings[task] = Prospect.MAY_RUN, why
 
     def _planned(self, task: int, step: str) -> Iterator[PlannedTask]:

@@ -146,6 +146,13 @@ def test_until_makes_and_leaves_the_files_of_its_step(lab):
     assert (len(lab.files("lanes")), lab.files("trimmed")) == (5, [])
 
 
+def test_step_that_is_left_out_needs_no_files(lab):
+    lab.run(chain)
+    (lab.folder / "merged/T1").unlink()
+    assert lab.plan(chain, only="sample=N1") == {"left_out": {"merge": 1}}
+    assert lab.run(chain, only="sample=N1") == {}
+
+
 @pytest.mark.parametrize("is_marked", [True, False])
 def test_adopt_without_intermediates(lab, is_marked):
     def flow(mode: int = 1):
