@@ -39,9 +39,6 @@ OTHER_VERSIONS = "/other versions"
 TRACE = "/trace"
 """Among the same: all tasks run their programs under `strace`, unless they say otherwise."""
 
-ONLY = "/only "
-"""Among the same, before `name=value`: tasks whose rows have only other values of this name do not run."""
-
 PROBE, REMAKE = "/probe", "/remake"
 """Among the same in one job: its task must not run (`core/owner/probes.py`); it must, for its temporary outputs."""
 

@@ -20,6 +20,9 @@ from meshflow.protocol.structs import Struct, tagged
 OF_LISTS = "/"
 """In the fingerprint of a mapped task, the digest of its lists follows this sign."""
 
+ONLY = "/only "
+"""In `DagSpec.forced`, before `name=value`: tasks whose rows have only other values of this name do not run."""
+
 Ingredients = dict[str, str]
 """Short digests of what a fingerprint is made of, by names for users."""
 
@@ -262,6 +265,11 @@ class DagSpec(Struct, tag=82):
     def has_needs(self) -> bool:
         """Whether one of its tasks needs more than a slot, or may."""
         return any(task.needs or task.needs_code for task in self._kinds)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether only some rows are asked for."""
+        return any(word.startswith(ONLY) for word in self.forced)
 
     @property
     def limits(self) -> list[str]:

@@ -200,7 +200,7 @@ Links = dict[str, tuple[tuple[int, ...], ...]]
 """For some mapped parents of a mapped task: for each of its rows, the numbers of their instances that it waits for."""
 
 
-class Temporary(Struct):
+class Temporary(Struct, tag=87):
     """The temporary outputs of a step, by their declared names."""
 
     names: tuple[str, ...] = ()

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from meshflow.models.task import BaseTask
-from meshflow.protocol.dependencies import ONLY
+from meshflow.protocol.graph import ONLY
 from meshflow.tasks.signatures import positional_names
 from meshflow.tasks.step import Step
 from meshflow.tasks.wired_task import WiredTask

@@ -37,7 +37,7 @@ def parts(whole: Value) -> tuple[Value, ...]:
 def test_element_proceeds_to_next_map_while_other_elements_still_run() -> None:
     run = fold(PIPE, split(A))
     assert run.apply(ended(A1)) == Step(ready=(B,))
-    assert run.inputs(B) == (Input("a", None, Value(), count=2),)
+    assert run.inputs(B) == (Input("a", None, Value(b"[]"), count=2),)
     run.apply(split(B, follows=True))
     assert run.ready() == (A0, B1)
     assert run.inputs(B1) == (Input("b", None, ROWS[1]), Input("a[1]", "a", Value(b"4"), is_item=True))

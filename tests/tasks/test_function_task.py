@@ -100,7 +100,7 @@ def test_decorator_accepts_all_task_options() -> None:
         assert decorated().name == "fit"
     [made] = wiring.dag("dag").tasks
     assert vars(made) == vars(DecoratedTask("fit", one.function, (), {}, (), **options))
-    others = {"name", "at_most_once", "skip_failed", "resources"}
+    others = {"name", "at_most_once", "skip_failed", "resources", "concurrency", "rate"}
     assert set(options) == set(inspect.signature(BaseTask).parameters) - others
     assert task(at_most_once=True)(one.function)
 

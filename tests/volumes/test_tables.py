@@ -230,3 +230,16 @@ def test_kept_steps_need_no_resources(lab):
     assert lab.run(flow) == {"align": 5, "merge": 4}
     assert {each.attempt for each in lab.last.view().tasks} == {1}
     assert lab.run(flow, {"memory": "900 TB"}) == {}
+
+
+def test_dry_run_names_a_deleted_output_behind_rows_that_a_function_makes(lab):
+    @task
+    def first_lanes(rows):
+        return [row for row in rows if row["lane"] == "1"]
+
+    def flow():
+        merge.map(first_lanes(align.map(read_rows("samples.csv"))))
+
+    lab.run(flow)
+    (lab.folder / "merged/N1").unlink()
+    assert meshflow.dry_run(lab.flow(flow)).tasks[-1].why.endswith("of its earlier outputs, these are gone: merged/N1")

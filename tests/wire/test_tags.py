@@ -46,6 +46,7 @@ FROZEN = """
     72 DagRefused, 73 ValuesLost, 74 PackStarted, 75 PackEnded, 76 Schedule, 77 Usage, 78 OpenCalls,
     79 FolderWatch,
     80 TaskSpec, 81 Edge, 82 DagSpec, 83 WorkflowSpec, 84 DagDefinition, 85 WatchStatus, 86 PoolOffer,
+    87 Temporary,
     90 CreateRun, 91 LoadRun, 92 ListRuns, 93 UpdateRun, 94 AskStop, 95 Append, 96 ReadLog, 97 PutBlob, 98 GetBlob,
     99 GetField, 100 SetFields, 101 ExtendField, 102 RemoveDocument, 103 WriteOutput, 104 ReadOutput, 105 RegisterNode,
     106 ForgetNode, 107 ListNodes, 108 RemoveRun, 109 Refused, 110 Pickled,

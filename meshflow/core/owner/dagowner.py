@@ -25,7 +25,7 @@ Invariants:
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
@@ -45,6 +45,7 @@ from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.probes import Probes
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
+from meshflow.core.owner.remakes import Recall, Remakes
 from meshflow.core.owner.setbacks import Blames, Setbacks
 from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import order
@@ -55,6 +56,7 @@ from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import (
     finished_entry,
     interrupted_entry,
+    is_declined,
     lost_entry,
     out_of_memory_entry,
     retry_wait_s,
@@ -141,6 +143,7 @@ class DagOwner:
         self.limits = Limits(fold) if fold.spec.limits else None
         self._setbacks = Setbacks(fold, dispatcher, blames or Blames())
         self._probes = Probes(fold, dispatcher)
+        self._remakes = Remakes(fold)
         self._jobs = JobFactory(fold, self.blobs, log, record, settings.max_inputs_bytes, self.fits, self._probes)
         self._ranking = Ranking(fold, definition, earlier)
         self._has_needs = definition.spec.has_needs
@@ -158,8 +161,6 @@ class DagOwner:
         self._takeover = TakeoverInquiry()
         self._doubted_count = 0
         """The number of answers of the store for which all jobs wait (invariant 13)."""
-        self._outdated: dict[int, None] = {}
-        """The tasks that were taken back with all behind them. Until they end, those are still open."""
         self._disowned: dict[int, None] = {}
         """The tasks that wait for the log (invariant 12)."""
         self._cancelled: dict[Attempt, None] = {}
@@ -186,7 +187,7 @@ class DagOwner:
             effects += [Send(member, Owned(self.run, self.log.epoch)) for member in members]
         if self._record.stop is not Stop.NONE:
             effects += self.ask_stop(self._record.stop, self._record.stop_reason)
-        effects += self._outdate()
+        effects += self._recall(self._remakes.outdated())
         self._enqueue(self.fold.ready())
         alive = dict.fromkeys(members)
         for node in self.active.nodes:
@@ -444,7 +445,7 @@ class DagOwner:
         self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
-        if report.state is State.QUEUED:
+        if is_declined(report):
             return self._declined(report)
         if report.state is State.COMPLETED:
             self._jobs.chain_length.note_duration(report.ended_at - report.started_at)
@@ -468,7 +469,7 @@ class DagOwner:
         if end.rows and not end.follows:
             effects += self._end_kept(end, report.kept)
         if end.temporary is not None:
-            effects += self._after_maker(end)
+            effects += self._recall(self._remakes.after(end))
         if end.retry and (end.needs or end.is_excused):
             self._delayed.set(attempt.task, now)
         elif end.retry:
@@ -480,46 +481,19 @@ class DagOwner:
         """A probe has found no result, or a split needs all rows."""
         task = report.attempt.task
         effects = self._end_attempt(finished_entry(report, self.fold, ""))
-        if report.links is None:
+        if report.temporary is not None:
             self._probes.examined[task] = None
-            effects += self._remake(self.fold.makers_of(report.temporary.absent if report.temporary else ()), task)
+            effects += self._recall(self._remakes.for_reader(task, report.temporary.absent))
             self._enqueue(self.waiting_of((task,)))
         return effects
 
-    def _remake(self, makers: Sequence[int], reader: int | None = None) -> list[Effect]:
-        """Let these steps make their temporary outputs again."""
-        fold = self.fold
-        if not makers or fold.stop is not Stop.NONE:
-            return []
-        removers = [*dict.fromkeys(each for maker in makers for each in fold.removers(maker))]
-        effects = self._take_back(removers, "its files are needed again")
-        done = [each for each in map(fold.remover_of, makers) if each is not None and fold.has_result(each)]
-        for maker in makers:
-            self._outdated.pop(maker, None)
-        self._follow(self._record_entry(ValuesLost((*makers, *done), is_remade=True, reader=reader)))
-        return effects
-
-    def _after_maker(self, end: TaskEnded) -> list[Effect]:
-        """A step that nothing follows must have its outputs."""
-        if end.temporary is not None and end.temporary.absent and self.fold.is_last(end.task):
-            return self._remake([end.task])
-        return self._outdate()
-
-    def _outdate(self) -> list[Effect]:
-        """Take back all that has come from temporary files which are different now."""
-        fold, effects = self.fold, list[Effect]()
-        for maker in [*fold.temporaries.changed] if fold.stop is Stop.NONE else ():
-            why = f"{fold.tasks.names[maker]} has made its temporary files differently"
-            tasks = fold.below([maker], lambda task: task in self._outdated and not fold.states[task].is_final)
-            self._outdated.update(dict.fromkeys(tasks))
+    def _recall(self, recalls: Iterable[Recall]) -> list[Effect]:
+        effects: list[Effect] = []
+        for tasks, why, entry in recalls:
             self._probes.forget(tasks)
             effects += self._take_back(tasks, why)
-            done = tuple(filter(fold.has_result, tasks))
-            for task in [task for task in done if fold.tasks.shapes[task].at_most_once and not fold.is_kept(task)]:
-                reason = f"{why}, and task {fold.tasks.names[task]!r} may not run again; submit the workflow again"
-                self._follow(self._record_entry(StopAsked(Stop.STOP, State.FAILED, reason)))
-                return effects + self._stop_messages()
-            self._follow(self._record_entry(ValuesLost(done, changed=maker)))
+            self._follow(self._record_entry(entry))
+            effects += self._stop_messages() if isinstance(entry, StopAsked) else []
         return effects
 
     def _take_back(self, tasks: Sequence[int], why: str) -> list[Effect]:
@@ -541,7 +515,7 @@ class DagOwner:
                 end = TaskEnded(task, 1, State.COMPLETED, *fields, each.started_at, each.ended_at, split.node)
                 end = replace(end, dependencies=each.dependencies, temporary=each.temporary)
                 self._follow(self._record_entry(end, len(end.value.inline) + len(end.dependencies)))
-                effects += self._after_maker(end)
+                effects += self._recall(self._remakes.after(end))
         return effects
 
     def _completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:

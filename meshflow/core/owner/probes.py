@@ -9,7 +9,6 @@ from collections.abc import Iterable
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.dependencies import ONLY
 
 
 class Probes:
@@ -17,7 +16,7 @@ class Probes:
 
     def __init__(self, fold: DagRun, dispatcher: Dispatcher) -> None:
         self._fold, self._dispatcher = fold, dispatcher
-        self._is_partial = any(word.startswith(ONLY) for word in fold.spec.forced)
+        self._is_partial = fold.spec.is_partial
         self.examined: dict[int, None] = {}
         """The tasks whose probes have found nothing."""
 

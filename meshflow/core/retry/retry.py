@@ -40,8 +40,8 @@ from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import ONLY, OTHER_VERSIONS, TRACE, Dependency, Kind, Record
-from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
+from meshflow.protocol.graph import ONLY, DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (

@@ -48,7 +48,6 @@ from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
-    CACHED,
     Claimed,
     DagEnded,
     DagRefused,
@@ -471,32 +470,18 @@ class DagRun(TaskGraph):
                 self.losses[task] += is_lost
                 self._reopen(task, is_held=is_held)
             if entry.is_remade and not self.tasks.shapes[task].is_remover:
-                self.temporaries.remade[task] = self._removals(task)
+                self.temporaries.remade[task] = self.removals(task)
                 if entry.reader is not None and not self.states[task].is_final:
                     self._add_edge(task, entry.reader, AFTER_SLOT)
         return Step(ready=tuple(sorted(task for task in entry.tasks if self.is_open(task))))
 
-    def makers_of(self, names: Sequence[str]) -> list[int]:
-        """The steps that must run again for these missing files: those that are kept without them, or whose removers
-        have started since they ran. Any other file is only late, or lost."""
-        files = self.temporaries
-        found = {files.makers[name]: None for name in names if name in files.makers}
-        absent = {files.absent[name]: None for name in names if name in files.absent}
-        return [task for task in found if task in absent or self._is_unmade(task)]
-
-    def _is_unmade(self, maker: int) -> bool:
-        return not self.states[maker].is_final or self._removals(maker) > self.temporaries.remade.get(maker, 0)
-
-    def _removals(self, maker: int) -> int:
+    def removals(self, maker: int) -> int:
+        """The number of attempts that the remover of its temporary outputs has had."""
         return 0 if (remover := self.remover_of(maker)) is None else self.attempts[remover]
 
     def has_result(self, task: int) -> bool:
         """Whether a task is done, and not for a failure."""
         return self.states[task] in _UNLOCKS and task not in self.missing.causes
-
-    def is_kept(self, task: int) -> bool:
-        """Whether a retained task has its result without having run."""
-        return not self.ends[task].attempt or self.ends[task].reason.startswith(CACHED)
 
     def _add_edge(self, parent: int, child: int, slot: str) -> None:
         """It comes first among those of the child."""

@@ -17,12 +17,17 @@ from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amount_text, 
 from meshflow.protocol.structs import replace
 
 
+def is_declined(report: Finished) -> bool:
+    """Whether it is of a probe that has found no result, or of a split that needs all rows."""
+    return report.state is State.QUEUED and (report.temporary is not None or report.links is not None)
+
+
 def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     """The log entry for an attempt that ended on the node of that name."""
     task, attempt = report.attempt.task, report.attempt.attempt
-    if report.state is State.QUEUED:
+    if is_declined(report):
         return TaskEnded(task, attempt, State.QUEUED, retry=True, links=report.links)
-    if report.state is State.SKIPPED:
+    if report.state is State.SKIPPED and fold.spec.is_partial:
         return TaskEnded(task, 0, State.STOPPED, reason=fold.left_out_reason(task))
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:

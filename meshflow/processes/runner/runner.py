@@ -77,7 +77,7 @@ from meshflow.protocol.jobs import (
     SingleJob,
     TaskJob,
 )
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Temporary, Value
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.system import process_group, process_tree
@@ -113,7 +113,7 @@ _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshf
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
-_MUST_RUN = Outcome(State.QUEUED, "", b"", None)
+_MUST_RUN = Outcome(State.QUEUED, "", b"", None, temporary=Temporary())
 """That of a probe."""
 
 _Files = dict[str, MemoryFile]
@@ -519,7 +519,9 @@ def _answer_for(
         return Outcome(State.SKIPPED, "", b"", None), entry
     if PROBE in forced:
         store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
-        return replace(_MUST_RUN, temporary=lacking(task, data, store) if isinstance(task, Step) else None), entry
+        return (
+            replace(_MUST_RUN, temporary=lacking(task, data, store)) if isinstance(task, Step) else _MUST_RUN
+        ), entry
     return None, entry
 
 

@@ -8,8 +8,7 @@ from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
 from meshflow.packing.submission import Submission
-from meshflow.protocol.dependencies import ONLY
-from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, DagDefinition, DagSpec, Edge
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, ONLY, DagDefinition, DagSpec, Edge
 from meshflow.protocol.structs import replace
 
 Only = Mapping[str, Any] | Sequence[str] | str | None

@@ -1,0 +1,279 @@
+"""Goes through a dag in this process, and finds what a run would do with each task.
+
+The rules of a run come from `DagRun`, and the data of a task from the code of task processes. A task whose result is
+not known never ends here, so all that waits for it may run.
+
+Invariants:
+1. No step runs. A dry run writes nothing, and calls only MeshFlow's own tasks, which make rows.
+2. To adopt, tasks without files are called if a step waits for them, because they make its rows and values.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
+from typing import Any
+
+from meshflow.client.planned_remakes import makers_to_run, tasks_in_doubt
+from meshflow.client.step_judge import RUN, Finding, Mode, StepJudge
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.retries import finished_entry
+from meshflow.errors import MeshflowError, RequestFailed
+from meshflow.models.signal import Request, Response, TaskSignal
+from meshflow.models.task import BaseTask
+from meshflow.models.task_context import TaskContext
+from meshflow.packing.bundles import Bundle
+from meshflow.packing.datasets import dump_inline
+from meshflow.packing.submission import Submission
+from meshflow.pickling import random_streams
+from meshflow.processes.runner.inputs import bind_row, input_of, split_of
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.graph import FILES_SLOT, DagDefinition
+from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
+from meshflow.protocol.messages import Finished
+from meshflow.protocol.records import State, Temporary, Value
+from meshflow.protocol.structs import replace
+from meshflow.store.memory import MemoryStore
+from meshflow.tasks.asked_rows import fits, is_asked, own_rows, wanted_values
+from meshflow.tasks.builtin_step import BuiltinStep
+from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.output_check import OutputCheck
+from meshflow.tasks.step import Step
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.table_task import TableTask
+from meshflow.tasks.temporary_files import lacking
+from meshflow.views.plan import PlannedTask, Prospect, step_names
+from meshflow.volumes.keys import format_keys
+
+
+class _NoRun:
+    """The other end of the signal of a task that is called here."""
+
+    def send(self, request: Request) -> Response:
+        raise RequestFailed(f"there is no run for the request {request.action!r}")
+
+    def stop_fileno(self) -> None:
+        return None
+
+
+class DagPlanner:
+    """The plan of one dag."""
+
+    def __init__(self, submission: Submission, definition: DagDefinition, store: MemoryStore, mode: Mode) -> None:
+        self._submission, self._definition, self._mode = submission, definition, mode
+        self._fold = DagRun(definition.spec)
+        self.judge = StepJudge(submission, self._fold, store, mode)
+        self._dag = definition.spec.name
+        self._bundles: dict[str, Bundle] = {}
+        self._findings: dict[int, Finding] = {}
+        self._labels: dict[int, list[str]] = {}
+        self._parents: dict[int, list[int]] = {}
+        for edge in definition.spec.edges:
+            self._parents.setdefault(edge.child, []).append(edge.parent)
+        self._visited: set[int] = set()
+        self._lacks: dict[int, Callable[[], Temporary]] = {}
+        """What probes of the steps would answer."""
+        self._wanted = wanted_values(definition.spec.forced)
+        self._unasked_rows: dict[int, list[int]] = {}
+        self._unasked: list[int] = []
+        """The instances whose foreseen rows `only` does not ask for."""
+        self.rows: list[Mapping[str, Any]] | None = None
+        """None: it looks at receipts, and not only for rows."""
+        edges = definition.spec.edges
+        self._checks = {each.child for each in edges} - {each.child for each in edges if each.slot != FILES_SLOT}
+        """The tasks that get nothing but files, to compare their names."""
+        steps = [at for at, each in enumerate(definition.spec.tasks) if each.has_files]
+        self._before_files = {*steps, *self._fold.above(steps)}
+
+    def tasks(self) -> Iterator[PlannedTask]:
+        """Each task with its prospect. To adopt, this writes the receipts."""
+        fold, spec = self._fold, self._definition.spec
+        ready = fold.ready() if spec.autostart else ()
+        while ready:
+            self._visit_from(ready)
+            ready = tuple(filter(self._can_split, fold.unsplit()))
+        left_out = {*fold.missing.left_out, *(each for each in self._unasked if each not in self._findings)}
+        for task in (*left_out, *fold.below(left_out)):
+            if not fold.tasks.shapes[task].always and (task in left_out or task not in self._findings):
+                self._findings[task] = Prospect.LEFT_OUT, ""
+        if self._lacks:
+            self._settle_temporaries()
+        for task, save in self.judge.adoptions.items():
+            if self._findings[task][0] is Prospect.ADOPTED:
+                save()
+        for task, step in enumerate(step_names(fold.tasks.names[: len(spec.tasks)])):
+            yield from self._planned(task, step)
+
+    def _visit_from(self, first: Sequence[int]) -> None:
+        fold, ready = self._fold, deque(first)
+        while ready:
+            task = ready.popleft()
+            if task in self._visited or not (fold.is_open(task) or self._can_split(task)):
+                continue
+            self._visited.add(task)
+            if fold.tasks.shapes[task].is_remover or (report := self._visit(task)) is None:
+                continue
+            end = finished_entry(report, fold, "")
+            if end.retry:
+                self._visited.remove(task)
+            if end.labels:
+                self._labels[task] = end.labels.split("\n")
+            ready += [*fold.apply(end).ready, *fold.instances(task)]
+            self._unasked += [fold.instances(task)[at] for at in self._unasked_rows.pop(task, ())]
+
+    def _can_split(self, task: int) -> bool:
+        """Whether the rows of a map are known, although a run would wait for more."""
+        fold = self._fold
+        if fold.tasks.shapes[task].splits is None or task in self._visited or fold.states[task].is_final:
+            return False
+        return all(fold.has_result(one) for each in fold.row_sources(task) for one in (each, *fold.instances(each)))
+
+    def _settle_temporaries(self) -> None:
+        """Kept steps run after all if a step that runs lacks their outputs, and so may all that comes after them."""
+        fold, findings = self._fold, self._findings
+        running = [task for task in self._lacks if findings.get(task, (None,))[0] is Prospect.RUN]
+        remade = makers_to_run(fold, running, self.judge.unmade(), lambda task: self._lacks[task]().absent)
+        for maker, (name, reader) in remade.items():
+            need = "is gone" if reader is None else f"is needed by {fold.tasks.names[reader]}"
+            why = f"missing: {name}" if maker in self.judge.adoptions else f"its output {name} {need}"
+            findings[maker] = Prospect.RUN, why
+        if not remade and all(fold.states[task].is_final for task in range(fold.total_count)):
+            return
+        stuck = [task for task, (prospect, _) in findings.items() if prospect in (Prospect.FAIL, Prospect.LEFT_OUT)]
+        for task, why in tasks_in_doubt(fold, [*remade], [*running, *stuck, *self._unasked]).items():
+            if findings.get(task, (None,))[0] not in (None, Prospect.RUN, Prospect.LEFT_OUT):
+                findings[task] = Prospect.MAY_RUN, why
+
+    def _planned(self, task: int, step: str) -> Iterator[PlannedTask]:
+        fold, labels = self._fold, self._labels.get(task)
+        awaited = cache(lambda: self._awaited(task))
+        for index, each in enumerate(fold.instances(task) or (task,)):
+            if each not in self._findings and fold.states[each].is_final:
+                continue
+            prospect, why = self._findings.get(each) or (Prospect.MAY_RUN, awaited())
+            if fold.tasks.shapes[each].is_builtin and prospect is not Prospect.FAIL:
+                continue
+            name, label = fold.tasks.names[each], labels[index] if labels else ""
+            if fold.tasks.shapes[each].splits is None:
+                yield PlannedTask(self._dag, step, name, prospect, why, label)
+            else:
+                why += "" if each in self._findings else f", so its rows are not known yet{self._gone_outputs(task)}"
+                yield PlannedTask(self._dag, step, name, prospect, why, has_rows=True)
+
+    def _gone_outputs(self, task: int) -> str:
+        if self.rows is not None or not self._fold.tasks.shapes[task].has_files:
+            return ""
+        step = self._bundle(task).task(self._fold.tasks.names[task], True)
+        gone = self.judge.gone_outputs(step) if isinstance(step, Step) else []
+        return f"; of its earlier outputs, these are gone: {format_keys(gone, 3)}" if gone else ""
+
+    def _awaited(self, task: int) -> str:
+        if not self._definition.spec.autostart:
+            return "its dag runs only if a task starts it"
+        fold, names, ahead = self._fold, set[str](), [task]
+        for child in ahead:
+            for each in self._parents.get(child, ()):
+                if all(fold.states[one].is_final for one in (each, *fold.instances(each))):
+                    continue
+                if fold.tasks.shapes[each].is_builtin and each not in self._findings:
+                    ahead += [] if each in ahead else [each]
+                else:
+                    names.add(fold.tasks.names[each])
+        return f"it comes after {format_keys(names or {fold.tasks.names[ahead[-1]]}, 3)}"
+
+    def _visit(self, task: int) -> Finished | None:
+        """The end of a task that is ready. None: its result is not known."""
+        shape = self._fold.tasks.shapes[task]
+        is_needed = self._fold.mapped_of(task) in self._before_files or shape.splits is not None or task in self._checks
+        if not (is_needed or self._wanted or self._fold.consumers(task)):  # There may be a million of these.
+            self._findings[task] = self.judge.without_receipt(task, self._bundle(task))
+            return None
+        try:
+            return self._attempt(task)
+        except Exception as problem:  # The user's code may raise anything.
+            text = str(problem) if isinstance(problem, MeshflowError) else f"{type(problem).__name__}: {problem}"
+            self._findings[task] = Prospect.FAIL, text
+            return None
+
+    def _attempt(self, number: int) -> Finished | None:
+        job, bundle = self._job(number), self._bundle(number)
+        defined_as = job.mapped if isinstance(job, InstanceJob) else job.name
+        random_streams.begin(f"{self._dag}:1/{job.name}")
+        task: BaseTask = bundle.task(defined_as, isinstance(job, InstanceJob))
+        end = Finished(job.attempt, State.COMPLETED, Value(), None, "", 0.0, 0.0)
+        if isinstance(task, Mappable) and isinstance(job, InstanceJob):
+            bind_row(task, job, {})
+        elif isinstance(task, Mappable) and isinstance(job, TaskJob) and task.splits is not None:
+            return self._split(number, task, job, end)
+        is_builtin = isinstance(task, BuiltinStep | TableTask | OutputCheck)
+        if self.rows is not None and not is_builtin:
+            return None
+        data = input_of(job, job.name, {})
+        data = task.bind_inputs(data) if isinstance(task, CallableStep) else data
+        is_wanted = is_asked(task, self._definition.spec.forced)
+        if isinstance(task, Step) and task.has_files and self._fold.temporaries.absent:
+            self._lacks[number] = partial(lacking, task, data, self.judge.document)
+        if isinstance(task, Step) and task.has_files and not is_builtin:
+            self._findings[number], verdict = self.judge.judge(number, task, data, bundle, is_wanted=is_wanted)
+            if verdict.result is None:
+                return None if is_wanted else replace(end, state=State.SKIPPED)
+            result, limit = task.result_with(data, verdict.result.values, verdict.result.outputs), verdict.result.limit
+            if verdict.absent:
+                self._lacks.setdefault(number, Temporary)
+                end = replace(end, temporary=Temporary(absent=tuple(verdict.absent)))
+        elif not is_wanted:
+            return replace(end, state=State.SKIPPED)
+        elif is_builtin or self._is_called(number):
+            if number in self._lacks and self._lacks[number]().absent:
+                self._findings[number] = Prospect.RUN, ""
+                return None
+            context = TaskContext(job.name, f"{self._dag}:1", job.workflow, RUN, "")
+            action, _ = task._run_with_callbacks(data, self.judge.document, TaskSignal(_NoRun(), self._dag), context)
+            result, limit = action.data, None if action.limit is None else tuple(action.limit_names or ())
+            if not is_builtin:
+                self._findings[number] = Prospect.RUN, "it has no files; it was called here for the steps after it"
+        else:
+            self._findings[number] = self.judge.without_receipt(number, bundle)
+            return None
+        return replace(end, value=Value(dump_inline(result)), limit=limit)
+
+    def _split(self, number: int, task: Mappable, job: TaskJob, end: Finished) -> Finished:
+        task._foretells |= bool(self._wanted)
+        outcome, split = split_of(task, job, {})
+        if self._wanted and split is not None and split.foresight is not None:
+            rows = split.foresight.rows
+            if not isinstance(task, TableTask):
+                self._unasked_rows[number] = [at for at, row in enumerate(rows) if not fits([row], self._wanted)]
+            if self.rows is not None:
+                self.rows += rows
+        assert isinstance(outcome.value, bytes)
+        end = replace(end, state=outcome.state, value=Value(outcome.value), rows=outcome.rows, links=outcome.links)
+        return replace(end, follows=any(each.count for each in job.inputs), labels=outcome.labels)
+
+    def collect_rows(self) -> tuple[list[Mapping[str, Any]], bool]:
+        """The rows that are known before any step has run, and whether these are all."""
+        self.rows = []
+        list(self.tasks())
+        spec = self._definition.spec
+        for number, task in enumerate(spec.tasks):
+            self.rows += own_rows(self._bundle(number).task(task.name))
+        has_failed = any(prospect is Prospect.FAIL for prospect, _ in self._findings.values())
+        return self.rows, not has_failed and all(spec.tasks[task].is_remover for task in self._fold.unsplit())
+
+    def _is_called(self, task: int) -> bool:
+        return not self._mode.is_dry and self._fold.mapped_of(task) in self._before_files
+
+    def _bundle(self, task: int) -> Bundle:
+        digest = self._fold.tasks.shapes[task].payload
+        if digest not in self._bundles:
+            self._bundles[digest] = Bundle(self._definition.payloads[digest])
+        return self._bundles[digest]
+
+    def _job(self, task: int) -> SingleJob:
+        fold, shape = self._fold, self._fold.tasks.shapes[task]
+        fields: dict[str, Any] = {
+            **{"attempt": Attempt(RUN, task, 1, 1), "name": fold.tasks.names[task], "queue": shape.queue},
+            **{"workflow": self._submission.spec.name, "payload": shape.payload},
+            "inputs": fold.inputs(task, shape.splits),
+        }
+        mapped = fold.mapped_name(task)
+        return InstanceJob(**fields, mapped=mapped) if mapped else TaskJob(**fields, persist=True)
