@@ -131,6 +131,8 @@ class Progress:
                 self._release(key)
             return
         count = self._count(event)
+        if event.word == "noted" and shape.is_builtin:
+            return
         if event.word in ("succeeded", "skipped") and (not is_work or is_kept(event.reason)):
             self._held.pop(key, None)
             self._printed_at = now

@@ -21,6 +21,7 @@ from meshflow.errors import MeshflowError, RequestFailed
 from meshflow.models.signal import Request, Response, TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
+from meshflow.models.task_data import returned_by
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_inline
 from meshflow.packing.submission import Submission
@@ -229,6 +230,8 @@ class DagPlanner:
             context = TaskContext(job.name, f"{self._dag}:1", job.workflow, RUN, "")
             action, _ = task._run_with_callbacks(data, self.judge.document, TaskSignal(_NoRun(), self._dag), context)
             result, limit = action.data, None if action.limit is None else tuple(action.limit_names or ())
+            if self.rows is not None and isinstance(task, BuiltinStep):
+                self.rows += returned_by(result)
             if not is_builtin:
                 self._findings[number] = Prospect.RUN, "it has no files; it was called here for the steps after it"
         else:

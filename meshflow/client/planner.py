@@ -94,7 +94,7 @@ def check_only(submission: Submission, part: Part) -> None:
         problem += f"; they have {format_keys(names)}" if names and not known else ""
         if all(is_whole for _, is_whole in found):
             raise UsageError(f"--only: {problem}")
-        _log.warning("--only: of the rows that are known before the run, %s", problem)
+        _log.warning("--only: %s; this is right only if a task makes such a row", problem)
 
 
 @contextmanager

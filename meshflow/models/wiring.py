@@ -220,6 +220,8 @@ class Wiring:
         """Gives a last task that checks the files of some steps, if they need one."""
         self.readers: dict[str, list[str]] = {}
         """For each step with temporary outputs: the later ones that may read them."""
+        self.groups: set[str] = set()
+        """The tasks that group rows."""
         self.finishers: list[Callable[[Wiring], None]] = []
         """They are called when it has all tasks of the user."""
         self._parents: dict[str, list[str]] = {}

@@ -24,6 +24,7 @@ from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
 from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
 from meshflow.system.process_group import Sink, StopSignal
+from meshflow.system.shell_syntax import outline
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
@@ -32,6 +33,7 @@ from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate, elem
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
+from meshflow.tasks.step_rows import Rows
 from meshflow.tasks.variables import UnresolvedName, Variables
 
 _log = logging.getLogger(__name__)
@@ -106,6 +108,8 @@ class CommandStep(Step, ABC):
     def _warn_of_mistakes(self) -> None:
         super()._warn_of_mistakes()
         sources = tuple(self._sources)
+        if any(span.end == len(text) for text in sources if "<<" in text for span in outline(text).documents):
+            _log.warning("a here-document of task %r has no end; its last line must not be indented", self.name)
         if self._strict is None and sources not in _warned and any(map(is_undecided_block, sources)):
             _warned.add(sources)
             _log.warning(
@@ -203,6 +207,8 @@ class CommandStep(Step, ABC):
         with self._staged(data, files) as (staged, log), self._executing(staged, abort_watch(signal)) as execute:
             for command, (template, values) in zip(commands, templates, strict=True):
                 self._note_doubts(template, values)
+                if self._is_behind_group and self._bound is not None:
+                    self._check_lists(self._bound.rows, values)
                 outputs = RecordedOutput(1, kept_bytes, log), RecordedOutput(2, copy=log)
                 code = execute(command, *outputs)
                 stdout.append(outputs[0].text)
@@ -218,6 +224,27 @@ class CommandStep(Step, ABC):
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         """The function that runs the commands of one attempt. `staged` is the folder with its files, None if it has
         none; `stop` is as `ProcessGroup.wait` takes it."""
+
+    def _check_lists(self, rows: Rows, values: Mapping[str, Any]) -> None:
+        """A column that is no key of its group is a list, even if it has one value. A command may pair it wrongly.
+
+        Raises:
+            UsageError: the lists of a merge do not line up for this reason.
+        """
+        step, given = self.name.partition("[")[0], self._keywords.keys() | self._path_names
+        lists = {name: value for name, value in values.items() if type(value) is list and name not in given}
+        shortest = min(lists, key=lambda name: len(lists[name]), default="")
+        for name, value in lists.items():
+            is_longer, count = len(value) > len(lists[shortest]) > 0, len({*map(str, value)})
+            cells = [row.get(name) for each in rows.lists for row in each]
+            is_per_group = bool(cells) and all(type(cell) is list and len({*map(str, cell)}) == 1 for cell in cells)
+            if is_longer and is_per_group and len(cells) < len(value):
+                raise UsageError(
+                    f"task {step!r} would get {len(value)} values of ${name} and {len(lists[shortest])} of "
+                    f"${shortest}, because groups repeat their {name}; to get it once, make it a key of group()"
+                )
+            if count < len(value) and (is_longer or (count == 1 and name in rows.row)):
+                task_notes.pending[notes.REPEATED.note(f"${name} of task {step!r}")] = None
 
     def _note_doubts(self, command: _Template, values: Mapping[str, Any]) -> None:
         for name, quote in command.places:

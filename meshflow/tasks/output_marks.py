@@ -1,10 +1,12 @@
 """`temp` and `optional`: what the name of an output says about its file. A step keeps them apart from its names."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import PurePath
 
 from meshflow.errors import UsageError
+from meshflow.tasks.file_names import FileName, Values
 
 TEMP, OPTIONAL = "temp", "optional"
 
@@ -22,6 +24,24 @@ class OptionalOutputs:
     places: tuple[int, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class OptionalInputs:
+    """The placeholders of the optional inputs of a step, and likewise."""
+
+    names: tuple[str, ...]
+
+    def emptied(self, variables: Values) -> dict[str, list[object]]:
+        """Those of their values that are empty or have empty elements, as lists without these."""
+        found = {}
+        for name in self.names:
+            with suppress(KeyError):  # The name of the file will say so.
+                value = variables[name]
+                listed = value if isinstance(value, list | tuple) else [value]
+                if len(filled := [each for each in listed if each not in ("", None)]) < len(listed):
+                    found[name] = filled
+        return found
+
+
 def temp(name: str) -> str:
     """An output that is removed when the steps that read it are done. With `cache=True`, it is not made again as long
     as their results hold."""
@@ -29,7 +49,8 @@ def temp(name: str) -> str:
 
 
 def optional(name: str) -> str:
-    """An output that the step need not write. Then its label stands for an empty list."""
+    """An output that the step need not write. Or an input whose placeholder may be empty, as a cell of a sheet. Either
+    then stands for an empty list."""
     return _marked(name, OPTIONAL)
 
 
@@ -48,16 +69,28 @@ def optional_outputs(names: Sequence[str] | Mapping[str, str]) -> OptionalOutput
     return OptionalOutputs(places) if places else None
 
 
-def refuse_marks(task: str, names: Sequence[str] | Mapping[str, str]) -> None:
-    """Raises:
-    UsageError: one of these inputs or logs has a mark.
+def optional_inputs(task: str, names: Sequence[str] | Mapping[str, str]) -> OptionalInputs | None:
+    """Those of the `inputs` of a step; None: it has none.
+
+    Raises:
+        UsageError: a mark makes no sense there.
     """
-    for mark in (TEMP, OPTIONAL):
-        for name in names_marked(names, mark):
-            raise UsageError(
-                f"task {task!r} has {mark}({name!r}) as an input or log, but only outputs can be marked; read such an "
-                "output by its label, as in inputs=['$label']"
-            )
+    refuse_mark(task, names, TEMP)
+    placeholders = {name: FileName(name).placeholders for name in names_marked(names, OPTIONAL)}
+    for name in (name for name, own in placeholders.items() if len(own) != 1):
+        raise UsageError(
+            f"task {task!r} has the input optional({name!r}), which needs one placeholder that may be empty, as in "
+            "optional('$fastq_2'); read an optional output by its label, as in inputs=['$label']"
+        )
+    return OptionalInputs(tuple([name for (name,) in placeholders.values()])) if placeholders else None
+
+
+def refuse_mark(task: str, names: Sequence[str] | Mapping[str, str], mark: str) -> None:
+    """Raises:
+    UsageError: one of these inputs or logs has this mark.
+    """
+    for name in names_marked(names, mark):
+        raise UsageError(f"task {task!r} has {mark}({name!r}) as an input or log, but only outputs can have this mark")
 
 
 def names_marked(names: Sequence[str] | Mapping[str, str], mark: str) -> tuple[str, ...]:

@@ -57,7 +57,7 @@ def _spellings(wiring: Wiring) -> Iterator[str]:
     names: set[str] = set()
     for task in wiring.tasks:
         if isinstance(task, TableTask):
-            names.update(task._operation.keys)
+            names.update(task._operation.keys, task._operation.keys_in(1))
         elif isinstance(task, Step):
             names.update(task.value_names or (), task._names_in_files, task._log.name.placeholders if task._log else ())
         if code := getattr(getattr(task, "_function", None), "__code__", None):

@@ -30,7 +30,16 @@ from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import EmptyValue, FileName, anchored, parse_name, parse_names
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
-from meshflow.tasks.output_marks import TEMP, OptionalOutputs, names_marked, optional_outputs, refuse_marks
+from meshflow.tasks.output_marks import (
+    OPTIONAL,
+    TEMP,
+    OptionalInputs,
+    OptionalOutputs,
+    names_marked,
+    optional_inputs,
+    optional_outputs,
+    refuse_mark,
+)
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
 from meshflow.tasks.step_log import Log, writing_log
@@ -48,7 +57,7 @@ if TYPE_CHECKING:
 
 _NOT_FINGERPRINTED = (
     *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary", "_scratch"),
-    *("_earlier_written", "_earlier_read", "_earlier_logs"),
+    *("_earlier_written", "_earlier_read", "_earlier_logs", "_optional_inputs", "_is_behind_group"),
 )
 
 _NOT_IN_RECEIPTS = (
@@ -78,6 +87,8 @@ class Step(CallableStep):
 
     _log: Log | None = None
     _copy_inputs = True
+    _optional_inputs: OptionalInputs | None = None
+    _is_behind_group = False
     _optional: OptionalOutputs | None = None
     _scratch: Sequence[str] = ()
     _strict: bool | None = None
@@ -158,7 +169,8 @@ class Step(CallableStep):
             self._set_env(options["env"] or {})
         if "inputs" in options and (options["inputs"] or self._inputs):
             self._inputs = parse_names(options["inputs"])
-            refuse_marks(self.name, options["inputs"])
+            if (dispensable := optional_inputs(self.name, options["inputs"])) or self._optional_inputs:
+                self._optional_inputs = dispensable
             self.declared_inputs = tuple(name.text for name in self._inputs)
         if "outputs" in options and (options["outputs"] or self._outputs):
             self._outputs = parse_names(options["outputs"], are_written=True)
@@ -167,7 +179,8 @@ class Step(CallableStep):
             if (optional := optional_outputs(options["outputs"])) or self._optional:
                 self._optional = optional
         if "log" in options and (options["log"] is not None or self._log):
-            refuse_marks(self.name, [options["log"]])
+            for mark in (TEMP, OPTIONAL):
+                refuse_mark(self.name, [options["log"]], mark)
             self._log = None if options["log"] is None else Log(parse_name(options["log"], is_written=True))
         if not isinstance(volume := options.get("volume"), Volume | None):
             raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
@@ -426,7 +439,7 @@ class Step(CallableStep):
             files = self._render_files(data, store)
         except EmptyValue as problem:
             row = f" in the row {bound.rows.row!r:.300}" if bound is not None and bound.rows.row else ""
-            raise EmptyValue(f"{problem}{row}") from None
+            raise EmptyValue(f"{problem}{row}; if an input may be empty, mark it with optional(...)") from None
         if bound is not None:
             bound.files = files
         return files
@@ -434,10 +447,11 @@ class Step(CallableStep):
     def _render_files(self, data: MultiTaskData, store: DataStoreDocument) -> StepFiles:
         may_be_empty = self._bound is not None and self._bound.rows.merges_nothing
         task, fixed, volume = self.name, self._vars, self._volume
-        variables = Variables(fixed, data, store)
+        emptied = self._optional_inputs.emptied(Variables(fixed, data, store)) if self._optional_inputs else {}
+        variables = Variables({**fixed, **emptied}, data, store)
         search = self._search(data) if self._inputs.has_star else None
         inputs, input_paths = render_files(task, self._inputs, variables, volume, search, may_be_empty=may_be_empty)
-        respelt = respelt_values(self._inputs, variables, volume)
+        respelt = emptied | respelt_values(self._inputs, variables, volume)
         variables = Variables({**input_paths, **fixed}, data, store)
         outputs, output_paths = render_files(task, self._outputs, variables, volume, are_written=True)
         respelt |= respelt_values(self._outputs, variables, volume)

@@ -63,7 +63,10 @@ class UniqueOutputs:
                         continue
                     advice = f"put a placeholder for what tells them apart into {name.text!r}"
                     if lacking := [each for each in varying if each not in row]:
-                        advice = f"they have no value {lacking[0]!r}, only {', '.join(map(str, row))}; {advice}"
+                        raise UsageError(
+                            f"the rows of task {self.task!r} have no value {lacking[0]!r}, only "
+                            f"{', '.join(map(str, row))}; so rows {other} and {index} would both write {key!r}"
+                        )
                     raise UsageError(
                         f"rows {other} ({rows[other]!r:.200}) and {index} ({row!r:.200}) of task {self.task!r} "
                         f"would both write {key!r}; {advice}"

@@ -58,6 +58,8 @@ def add_step(
     awaited = _take_workflow_values(wiring, step) if wiring.arguments else ()
     handle = wiring.order(wiring.add(step, step._parents), after)
     record_writer(wiring, step)
+    if wiring.groups and not wiring.groups.isdisjoint(_origins(wiring, [*step._parents])):
+        step._is_behind_group = True
     splits = [parent for parent in listed if parent not in shared]
     follows = [parent for parent in splits if parent not in inside_lists(lists)]
     if not _has_foreseeable_outputs(wiring, step, follows):
@@ -97,6 +99,8 @@ def add_table(wiring: Wiring, table: TableTask, given: Sequence[Any], *, is_mapp
     verb, table._name = table.name, wiring.unique_name(table.name)
     lists, parents = wire_lists(wiring, table.name, verb, given)
     table._parents = tuple(wiring.ordered(parents))
+    if verb == "group":
+        wiring.groups.add(table.name)
     if is_mapped:
         table._arguments, table._lists, table._splits = (
             tuple(map(Cell, range(len(lists)))),

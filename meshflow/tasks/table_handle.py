@@ -1,6 +1,6 @@
 """The handles that calls and maps return. If their results are lists of rows, they can be used as tables."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from meshflow.errors import UsageError
@@ -28,7 +28,7 @@ class TableHandle(Handle[T]):
         self,
         other: Table,
         /,
-        on: str | Sequence[str],
+        on: str | Sequence[str] | Mapping[str, str],
         *,
         names: tuple[str, str] | None = None,
         unmatched: Literal["fail", "drop"] = "fail",
@@ -37,9 +37,10 @@ class TableHandle(Handle[T]):
 
         Args:
             other: The rows on the right.
-            on: The key, or several.
+            on: The key, or several. `{"control": "sample"}` has their names on the left and on the right.
             names: With `("tumour", "normal")`, `bam` is there as `tumour_bam` and `normal_bam`. None: the names that
-                both sides have are there as `left_bam` and `right_bam`. `bam` itself stays unless it differs.
+                both sides have are there as `left_bam` and `right_bam`. `bam` itself stays unless it differs. With
+                `("", "control")`, the left side keeps its names.
             unmatched: Whether a key that only one side has is an error.
         """
         from meshflow.tasks.table_operations import Join
@@ -49,7 +50,8 @@ class TableHandle(Handle[T]):
         if names is not None and (isinstance(names, str) or len(names) != 2 or names[0] == names[1]):
             raise UsageError(f"names of a join is {names!r:.80}; write two prefixes, as in names=('tumour', 'normal')")
         prefixes = names and (names[0].removesuffix("_"), names[1].removesuffix("_"))
-        return self._apply(Join(_names("join", [on]), prefixes, unmatched == "drop"), other)
+        left, right = ([*on], [*on.values()]) if isinstance(on, Mapping) else (on, on)
+        return self._apply(Join(_names("join", [left]), _names("join", [right]), prefixes, unmatched == "drop"), other)
 
     def cross(self, /, *tables: Table, **values: Table) -> "TableHandle[list[dict[str, Any]]]":
         """Each row with each of these values, or with each row of these tables: `cross(contig=["chr1", "chr2"])`. The
@@ -100,4 +102,4 @@ def _names(verb: str, given: Iterable[Any]) -> tuple[str, ...]:
     names = [one for each in given for one in (each if isinstance(each, list | tuple) else [each])]
     if not names or not all(isinstance(name, str) and name for name in names):
         raise UsageError(f"{verb}() needs the names of columns, such as 'sample', and not {names!r:.80}")
-    return tuple(dict.fromkeys(names))
+    return tuple(names)

@@ -64,9 +64,13 @@ class Operation:
             for pick in picks
         ]
 
-    def key_of(self, row: Row) -> tuple[str, ...]:
+    def keys_in(self, table: int) -> tuple[str, ...]:
+        """The names of its keys in the table with this number."""
+        return self.keys
+
+    def key_of(self, row: Row, table: int = 0) -> tuple[str, ...]:
         """The keys of a row as texts. Raises as `picks`."""
-        return tuple([str(self._value(row, name)) for name in self.keys])
+        return tuple([str(self._value(row, name)) for name in self.keys_in(table)])
 
     def _value(self, row: Row, name: str) -> Any:
         """In a group, a list of equal values counts as this value."""
@@ -79,25 +83,31 @@ class Operation:
             raise BadKeys(f"{self.verb} needs one value for {name!r}, but a row has {row[name]!r:.200}")
         return values[0]
 
-    def _places(self, table: Table) -> dict[tuple[str, ...], list[int]]:
-        """The rows with each key, in the order of the first ones."""
+    def _places(self, tables: Sequence[Table], table: int) -> dict[tuple[str, ...], list[int]]:
+        """The rows with each key, in the order of the first ones. An empty key matches nothing."""
         found: dict[tuple[str, ...], list[int]] = {}
-        for place, row in enumerate(table):
-            for name in self.keys:
-                value = self._value(row, name)
-                if value is None or str(value) == "" or (isinstance(value, float) and math.isnan(value)):
-                    known = {each: row[each] for each in row if row[each] is not Late}
-                    raise BadKeys(f"{self.verb} needs {name!r}, which is empty in the row {label_of(known, 200)}")
-            found.setdefault(self.key_of(row), []).append(place)
+        for place, row in enumerate(tables[table]):
+            empty = [name for name in self.keys_in(table) if _is_empty(self._value(row, name))]
+            if not empty:
+                found.setdefault(self.key_of(row, table), []).append(place)
+            elif not self.drops_rows:
+                known = {each: row[each] for each in row if row[each] is not Late}
+                raise BadKeys(f"{self.verb} needs {empty[0]!r}, which is empty in the row {label_of(known, 200)}")
         return found
 
-    def _named(self, keys: Collection[tuple[str, ...]]) -> str:
-        texts = [" ".join(f"{name}={text}" for name, text in zip(self.keys, key, strict=True)) for key in keys]
+    def _named(self, keys: Collection[tuple[str, ...]], table: int = 0) -> str:
+        texts = [
+            " ".join(f"{name}={text}" for name, text in zip(self.keys_in(table), key, strict=True)) for key in keys
+        ]
         return format_keys(texts, _MAX_NAMED)
 
     def _limit(self, count: int) -> None:
         if count > MAX_ROWS:
             raise UsageError(f"{self.verb} would give {count} rows, but a map may have {MAX_ROWS}")
+
+
+def _is_empty(value: object) -> bool:
+    return value is None or str(value) == "" or (isinstance(value, float) and math.isnan(value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +118,7 @@ class Group(Operation):
 
     def picks(self, tables: Sequence[Table]) -> list[Pick]:
         """As for all operations."""
-        places = self._places(tables[0])
+        places = self._places(tables, 0)
         spellings: dict[str, list[tuple[str, ...]]] = {}
         for key in places:
             spellings.setdefault("\0".join(each.strip() for each in key).casefold(), []).append(key)
@@ -127,8 +137,11 @@ class Group(Operation):
 class Join(Operation):
     """One row for each pair with the same keys."""
 
+    other_keys: tuple[str, ...] = ()
+    """Their names in the right table."""
     names: tuple[str, str] | None = None
-    """The prefixes for all names of each side. None: `left` and `right`, for the names that both have."""
+    """The prefixes for all names of each side, of which one may be empty. None: `left` and `right`, for the names that
+    both have."""
     drops_unmatched: bool = False
     verb = "join"
 
@@ -142,11 +155,16 @@ class Join(Operation):
         """Its prefixes."""
         return self.names or ("left", "right")
 
+    def keys_in(self, table: int) -> tuple[str, ...]:
+        """As for all operations."""
+        return self.other_keys if table else self.keys
+
     def picks(self, tables: Sequence[Table]) -> list[Pick]:
         """As for all operations."""
-        left, right = map(self._places, tables)
-        alone = zip(self.sides, (left.keys() - right.keys(), right.keys() - left.keys()), strict=True)
-        problems = [f"only the {side} rows have {self._named(keys)}" for side, keys in alone if keys]
+        left, right = self._places(tables, 0), self._places(tables, 1)
+        alone = enumerate((left.keys() - right.keys(), right.keys() - left.keys()))
+        sides = self.sides[0] or "left", self.sides[1] or "right"
+        problems = [f"only the {sides[at]} rows have {self._named(keys, at)}" for at, keys in alone if keys]
         if problems and not self.drops_unmatched:
             raise BadKeys(
                 f"keys of a join do not match: {'; '.join(problems)}; to leave them out, give unmatched='drop'"
@@ -158,23 +176,23 @@ class Join(Operation):
         return [((one,), (other,)) for one, other in pairs]
 
     def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
-        """A name whose values differ is only there with the prefixes."""
+        """A name whose values differ is only there with the prefixes, or with the value of the side that has none."""
         (left,), (right,) = parts
-        both = (left.keys() & right.keys()) - {*self.keys}
-        row = {name: self._value(left, name) for name in self.keys}
+        keys = {name: self._value(left, name) for name in self.keys}
+        shared = {name for name, other in zip(self.keys, self.other_keys, strict=True) if name == other}
+        both, prefixed = left.keys() & right.keys(), dict[str, Any]()
         for side, own in zip(self.sides, (left, right), strict=True):
-            named = [name for name in own if name in both or (self.names and name not in self.keys)]
-            row |= {f"{side}_{name}": own[name] for name in named}
-        for name, value in {**left, **right}.items():
-            if name in self.keys:
-                continue
-            if name in row and not are_equal(row[name], value):
-                raise UsageError(f"a join would give {name!r} twice; give it other prefixes: names=('first', 'second')")
-            if name not in both or are_equal(left[name], value):
-                row[name] = value
-            elif left[name] is Late or value is Late:
+            named = [name for name in own if side and name not in shared and (name in both or self.names)]
+            prefixed |= {f"{side}_{name}": own[name] for name in named}
+        row = {**left, **right} if self.sides[0] else {**right, **left}
+        for name in both if all(self.sides) else ():
+            if left[name] is Late or right[name] is Late:
                 row[name] = Late
-        return row
+            elif not are_equal(left[name], right[name]):
+                del row[name]
+        for name in (name for name in prefixed if name in row and not are_equal(row[name], prefixed[name])):
+            raise UsageError(f"a join would give {name!r} twice; give it other prefixes: names=('first', 'second')")
+        return keys | prefixed | row | keys
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,7 +74,7 @@ class TableTask(CallableStep):
         tables = [[row for row in each if row is not None] for each in self._bound.arguments]
         if not all(tables):
             raise StopTask("the task before it has made no row")
-        for key in {self._operation.key_of(row) for table in tables for row in table} - {self._key}:
+        for key in {self._operation.key_of(row, at) for at, table in enumerate(tables) for row in table} - {self._key}:
             raise UsageError(
                 f"{self._operation.verb} goes by {', '.join(self._operation.keys)}, which a task before it has changed "
                 f"from {', '.join(self._key)} to {', '.join(key)}; give the new value another name"
@@ -136,9 +136,10 @@ class TableTask(CallableStep):
         """The maps that follow it must not write a file twice."""
         assert self._call is not None
         late = {name for row in rows for name, value in foreseen(row).items() if value is Late}
+        known = {at: {name: "..." if name in late else row[name] for name in row} for at, row in enumerate(rows)}
         for unique in self._call.unique:
             names = tuple(each for each in unique.names if late.isdisjoint(each.placeholders))
-            replace(unique, names=names, is_closed=unique.is_closed and is_sure).check(dict(enumerate(rows)))
+            replace(unique, names=names, is_closed=unique.is_closed and is_sure).check(known)
 
     def bind_instance(
         self,

@@ -3,6 +3,7 @@
 Invariant: in case of doubt a step is a reader. This only delays a removal.
 """
 
+import logging
 from collections.abc import Iterator
 
 from meshflow.models.wiring import Handle, Wiring
@@ -14,6 +15,8 @@ from meshflow.tasks.table_task import TableTask
 from meshflow.tasks.temporary_files import Remover
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.patterns import Pattern
+
+_log = logging.getLogger(__name__)
 
 
 def record_reader(wiring: Wiring, step: CallableStep) -> list[str]:
@@ -64,6 +67,8 @@ def _add_removers(wiring: Wiring) -> None:
     for name, readers in wiring.readers.items():
         maker = wiring.task(name)
         assert isinstance(maker, CallableStep)
+        if not readers:
+            _log.warning("no later step has the temp() output of task %r as an input, so it is removed at once", name)
         mapped = [each for each in readers if wiring.task(each).splits is not None]
         handle: Handle[None] = wiring.add(Remover(wiring.unique_name(f"remove_{name}"), maker, mapped), [name])
         wiring.connect(readers, handle, AFTER_SLOT)

@@ -448,6 +448,9 @@ class RunView:
             took = _elapsed(task.started_at, task.ended_at)
             event = self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took)
             self.failed_attempts.append(replace(event, instances=len(task.instances or ())))
+        elif task.reason.startswith(CACHED) and (entry.is_remade or entry.changed is not None):  # That was no attempt.
+            dag.returned.setdefault(task.name, []).append(task.log_attempt)
+            task.returns, task.attempt = task.returns + 1, task.attempt - 1
         if task.state.is_final:
             dag.counts.reopen(has_instances=bool(task.instances))
         task.state, task.ended_at = State.WAITING, None

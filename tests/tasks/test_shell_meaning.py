@@ -176,3 +176,10 @@ def test_a_failure_shows_the_command_without_secrets(run: Run, data: MultiTaskDa
     with pytest.raises(StepFailed, match=r"command: false 'a b' .* \[\.\.\.\] .* word end\)") as failure:
         said(run, "false $file $api_token $url $many end")
     assert "hush" not in str(failure.value)
+
+
+def test_here_document_without_an_end_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    ShellTask("whole", "cat <<EOF\na\nEOF", strict=True)._warn_of_mistakes()
+    assert not caplog.text
+    ShellTask("indented", "cat <<EOF\n  a\n  EOF\n  echo b", strict=True)._warn_of_mistakes()
+    assert "a here-document of task 'indented' has no end" in caplog.text

@@ -96,8 +96,10 @@ def test_the_leftover_of_an_optional_output_reaches_no_step(run: Run, lab: Volum
         run(ShellTask("u", "true", inputs=["out/a.txt"], volume=lab), data)
 
 
-def test_only_outputs_have_marks() -> None:
+def test_marks_without_a_meaning_are_refused() -> None:
     with pytest.raises(UsageError, match="only outputs"):
+        ShellTask("t", "true", log=optional("a"))
+    with pytest.raises(UsageError, match="needs one placeholder"):
         ShellTask("t", "true", inputs=[optional("a")])
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 import meshflow
-from meshflow import ShellTask, adopt, read_rows, task
+from meshflow import ShellTask, adopt, optional, read_rows, task
 from meshflow.core.run.notes import sentences
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
@@ -243,3 +243,39 @@ def test_dry_run_names_a_deleted_output_behind_rows_that_a_function_makes(lab):
     lab.run(flow)
     (lab.folder / "merged/N1").unlink()
     assert meshflow.dry_run(lab.flow(flow)).tasks[-1].why.endswith("of its earlier outputs, these are gone: merged/N1")
+
+
+def test_empty_cell_of_an_optional_input_is_no_argument(lab):
+    lab.write(
+        "reads.csv",
+        f"sample,one,two\na,raw/T1.1,{lab.folder}/raw/T1.2\nb,raw/N1.1,\nb,raw/T2.1,raw/N2.1\nc,raw/N2.1,\n",
+    )
+    both = ShellTask("both", "cat $one $two > $out", inputs=["$one", optional("$two")], outputs={"out": "out/$sample"})
+    lab.run(lambda: both.map(read_rows("reads.csv").group("sample")))
+    assert [lab.read(f"out/{name}") for name in "abc"] == ["T11 T12 ", "N11 T21 N21 ", "N21 "]
+
+
+def test_column_that_a_group_repeats_is_not_paired_wrongly_in_silence(lab):
+    design = ShellTask("design", "echo $sample / $kind > design", outputs=["design"])
+
+    def flow(keys: str = "sample"):
+        design(merge.map(align.map(read_rows("samples.csv")).group(*keys.split())))
+
+    lab.run(flow, state=State.FAILED)
+    assert "would get 5 values of $kind and 4 of $sample" in lab.last.reason
+    lab.run(flow, {"keys": "sample kind"})
+    assert (lab.read("design"), lab.last.view().notes) == ("T1 N1 T2 N2 / tumour normal tumour normal\n", "")
+    lab.run(lambda: design.options(outputs=[]).map(read_rows("samples.csv").group("sample")))
+    assert "once for each row of its group, from $kind of task 'design'" in lab.last.view().notes
+
+
+def test_join_by_keys_with_other_names(lab):
+    lab.write("chip.csv", "sample,lane,control\nT1,1,N1\nT2,1,N1\nN1,1,\n")
+
+    def flow():
+        rows = align.map(read_rows("chip.csv"))
+        return rows.join(rows, on={"control": "sample"}, names=("", "input"), unmatched="drop")
+
+    lab.run(flow)
+    found = [(row["sample"], row["bam"], row["input_sample"], row["input_bam"]) for row in lab.last.result()]
+    assert found == [(name, f"lanes/{name}.1", "N1", "lanes/N1.1") for name in ("T1", "T2")]

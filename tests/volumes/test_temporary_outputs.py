@@ -53,6 +53,7 @@ def test_files_are_removed_and_made_again_only_for_who_needs_them(lab):
     (lab.folder / "merged/T1").unlink()
     assert lab.plan(chain) == {"run": {"trim": 2, "align": 2, "merge": 1}}
     assert lab.run(chain) == {"trim": 2, "align": 2, "merge": 1}
+    assert {each.attempt for each in lab.last.view().tasks if each.name.startswith(("trim", "align", "merge"))} == {1}
 
     lab.write("samples.csv", SHEET + "q,normal,N2,2\n")
     lab.write("raw/N2.2", "new")
