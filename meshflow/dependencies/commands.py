@@ -58,7 +58,11 @@ def is_interpreter(path: str) -> bool:
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> NamedFiles:
     """What the command with these arguments names, if it starts in this folder with these variables."""
     reader = _Reader(folder, environment)
-    reader.add_call([Argument(each) for each in arguments])
+    match arguments:
+        case ["/bin/sh", "-c", text]:  # The shell itself never counts.
+            reader.add_shell(text)
+        case _:
+            reader.add_call([Argument(each) for each in arguments])
     reader.found.add_related()
     return reader.found
 
@@ -178,24 +182,28 @@ class _Reader:
                 continue
             for before, text in pairwise(words[at:]):
                 if COMMAND_OPTION.fullmatch(before):
-                    self._add_shell(text)
+                    self.add_shell(text)
                     return text
                 if text.startswith("/dev/fd/"):  # It is too long for an argument.
-                    self._add_shell(read_text(text))
+                    self.add_shell(read_text(text))
         return None
 
-    def _add_shell(self, text: str) -> None:
-        text, values = (text.source, text.values) if isinstance(text, ShellText) else (text.replace(HOLE, ""), ())
-        parsed = outline(text)
-        for call in (*parsed.calls, *parsed.loose_calls):
-            self._add_shell_call(call, values)
+    def add_shell(self, text: str) -> None:
+        if not isinstance(text, ShellText):
+            text = ShellText.of(text, text.replace(HOLE, ""))
+        parsed, values = outline(text.source), text.values
+        if text.words:
+            self.add_call([*map(Argument, text.words)])
+        else:
+            for call in (*parsed.calls, *parsed.loose_calls):
+                self._add_shell_call(call, values)
         for texts in values:
             for value in texts:
                 if not self.found.logs or self.found.logs.keys().isdisjoint(self.found.resolve(value)):
                     self._add_argument(Argument(value))
         if self._python:
             for start, end in parsed.documents:
-                self._add_imports(python.of_text(text[start:end]), "")
+                self._add_imports(python.of_text(text.source[start:end]), "")
 
     def _add_shell_call(self, call: Call, values: Values) -> None:
         others = [each for word in call.others for each in expand(word, values, self._environment)]
@@ -259,7 +267,7 @@ class _Reader:
         if len(self.found.folders) > 1 or WORKING_FOLDER not in self._folder or not _PLAIN_NAME.fullmatch(word):
             return False
         path = f"{self._folder}/{word}"
-        if ".." in word or _has_script_name(word) or os.access(path, os.X_OK):
+        if ".." in word or _has_script_name(word) or states.access(path, os.X_OK):
             return False
         self.found.paths[path] = None
         return True
@@ -323,7 +331,7 @@ class _Reader:
         elif path.endswith(SCRIPTS[2:]):
             self._add_words(text)
         else:
-            self._add_shell(text)
+            self.add_shell(text)
         self._script, self.found.folders = outer, outer_folders
 
     def _perl_modules(self, text: str) -> list[str]:

@@ -26,8 +26,8 @@ _BLOCK_BYTES = 64 * 1024
 _CACHES = ("__pycache__", ".ipynb_checkpoints", ".meshflow")
 """Entries that come and go without the user."""
 
-status = os.stat
-"""The function without the observer."""
+status, access = os.stat, os.access
+"""The functions without the observer."""
 
 
 def status_of(path: str) -> os.stat_result | None:

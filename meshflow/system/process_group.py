@@ -22,6 +22,7 @@ import contextlib
 import logging
 import math
 import os
+import posix
 import select
 import shlex
 import signal
@@ -351,7 +352,7 @@ def _find_program(name: str, env: Mapping[str, str]) -> str:
     for folder in env.get("PATH", "").split(":"):
         if not folder.startswith("/"):
             break
-        if os.access(path := f"{folder}/{name}", os.X_OK):
+        if posix.access(path := f"{folder}/{name}", os.X_OK):  # That of `os` is observed.
             return "" if f"BASH_FUNC_{name}%%" in env else path
     return ""
 

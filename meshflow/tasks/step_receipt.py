@@ -129,6 +129,11 @@ class StepReceipt:
         """The keys of its input files."""
         return self._now.inputs
 
+    @property
+    def is_new(self) -> bool:
+        """Whether its outputs have no receipt. Then none was replaced either."""
+        return self.latest is None and self.has_named_outputs
+
     def check(self, view: View) -> Verdict:
         """Whether the step must run.
 
@@ -136,7 +141,7 @@ class StepReceipt:
             WorkflowError: an output cannot be looked at.
         """
         receipt, now = self.latest, self._now
-        if receipt is None and self.has_named_outputs:  # Then none was replaced either.
+        if self.is_new:
             return Verdict(_NO_RECEIPT)
         reason = _NO_RECEIPT if receipt is None else receipt.difference(now)
         if reason:

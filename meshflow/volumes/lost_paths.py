@@ -69,9 +69,11 @@ def _cram_header(file: BinaryIO) -> bytes:
 def lost_sources(folder: str, key: str, stays: Callable[[str], bool]) -> list[str]:
     """The files in the folder to which an HDF5 output leads, and which HDF5 will not find from the volume. `stays`
     tells whether the volume will have a key."""
+    if not key.endswith(hdf5_links.SUFFIXES):
+        return []
     names, lost = [], []
     with suppress(OSError):
-        names = hdf5_links.linked_names(f"{folder}/{key}") if key.endswith(hdf5_links.SUFFIXES) else []
+        names = hdf5_links.linked_names(f"{folder}/{key}")
     tops = (f"{folder}/", f"{os.path.realpath(folder)}/", _CONTAINER_FOLDER)
     for name in names:
         own = next((name.removeprefix(top) for top in tops if name.startswith(top)), name)

@@ -169,14 +169,14 @@ class Staging:
             self._inner = _INNER * max([name.split("/").count("..") for name in names], default=0)
             trees = frozenset([tree for name in names for tree in trees_of(name)])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
-            whole = Path(self._working_folder.path)
-            folder = Path(top := f"{whole}/{self._inner}".removesuffix("/"))
+            whole = self._working_folder.path
+            top = f"{whole}/{self._inner}".removesuffix("/")
             with self._working_folder, retain_on_failure(self._task, whole, self._is_input):
                 try:
                     self._prepare(inputs, outputs, top)
                     try:
                         with observer.resumed():
-                            yield folder
+                            yield Path(top)
                     except Exception as exc:
                         problems = self._save_report(report, top), self._changed_link(), self._undeclared(exc, top)
                         for problem in filter(None, problems):

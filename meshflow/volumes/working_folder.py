@@ -237,14 +237,16 @@ def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tr
 
 
 @contextmanager
-def retain_on_failure(task: str, folder: Path, is_input: Callable[[Path], bool] = lambda _: False) -> Iterator[None]:
+def retain_on_failure(
+    task: str, folder: str | Path, is_input: Callable[[Path], bool] = lambda _: False
+) -> Iterator[None]:
     """If the block fails, keep what the task has written to its working folder, and say where: in the error, or else
     in the output of the task, which is all that remains of a task that is killed."""
     try:
         yield
     except BaseException as exc:
         with suppress(OSError):
-            if note := _retain_outputs(task, folder, is_input):
+            if note := _retain_outputs(task, Path(folder), is_input):
                 exc.add_note(note)
                 if isinstance(exc, StopTask) or not isinstance(exc, MeshflowError):
                     print(note, file=sys.stderr, flush=True)

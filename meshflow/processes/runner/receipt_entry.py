@@ -69,7 +69,8 @@ class ReceiptEntry:
 
     def find(self, data: MultiTaskData) -> Outcome | None:
         """As `CacheEntry.find`."""
-        if (receipt := self._receipt) is None:
+        receipt = self._receipt
+        if receipt is None or receipt.is_new:
             return None
         with suppress(MeshflowError, OSError):
             reads = [each for each in observer.events if each.kind is Kind.GET]

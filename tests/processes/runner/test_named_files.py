@@ -53,7 +53,7 @@ def test_a_value_before_a_pattern_is_no_pattern(tmp_path):
 
 def test_values_are_programs_outputs_and_logs(tmp_path):
     found = read(tmp_path, "$tool -o $a x | cat > $b 2>> $c # d.txt", tool="sort", a="a 1", b="b,2", c="c=3")
-    assert [os.path.basename(each) for each in found.programs] == ["sh", "sort", "cat"]
+    assert [os.path.basename(each) for each in found.programs] == ["sort", "cat"]
     assert ([*found.outputs], [*found.logs]) == ([f"{tmp_path}/a 1", f"{tmp_path}/b,2"], [f"{tmp_path}/c=3"])
     assert f"{tmp_path}/d.txt" not in found.paths
 
