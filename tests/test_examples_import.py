@@ -76,7 +76,12 @@ DAGS = {
     "template": {"letters": ["count", "tell"]},
     "timing": {"main_dag": ["sleep_task_1", "sleep_task_2", "sleep_task_3", "print_task"]},
     "use_by": {"use_by": ["plan"]},
-    "variants": {"variants": ["find_files", "align", "index", "index_bam", "call"]},
+    "variants": {
+        "variants": [
+            *("read_rows", "align", "index", "call", "group", "remove_align", "merge"),
+            *("where", "where_2", "join", "cross", "group_2", "remove_call", "gather"),
+        ]
+    },
 }
 
 STARTED_BY_A_TASK = {"print_dag", "plate_dag", "field_dag", "sub_dag"}
@@ -116,7 +121,8 @@ def test_example_docstring_has_title_and_names_all_tasks(name: str) -> None:
     assert title
     assert blank == ""
     text = "\n".join(story)
-    assert [task for tasks in DAGS[name].values() for task in tasks if task not in text] == []
+    own = [task for tasks in DAGS[name].values() for task in tasks if not task.startswith("remove_")]
+    assert [task for task in own if task.removesuffix("_2") not in text] == []
 
 
 def test_only_the_example_of_queues_uses_queues_of_its_own() -> None:

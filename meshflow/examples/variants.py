@@ -1,35 +1,51 @@
-"""Variants in sequenced samples, with bwa, samtools and bcftools
+"""Somatic variants of patients, with bwa, samtools and bcftools
 
-find_files gives a row for each sample. index prepares the genome, align and index_bam run for each sample, and call
-merges all of them. A second run only repeats what has changed. The files are in the current folder.
+samples.csv has a row for each lane. The lanes of a sample are merged, and each tumour is compared with its normal
+tissue, contig by contig. A second run only repeats what has changed. The files are in the current folder.
 
     python examples/programs/simulate_reads.py A B C
     meshflow run variants quality=30
 
-    find_files, index -> align -> index_bam -> call
+    read_rows, index -> align -> group -> merge -> where, join, cross -> call -> group -> gather
 """
 
 from pathlib import Path
 
-from meshflow import ShellTask, Volume, find_files, workflow
+from meshflow import ShellTask, Volume, read_rows, temp, workflow
 
-index = ShellTask("index", "bwa index -p index/genome genome.fa", inputs=["genome.fa"], outputs=["index/"])
+index = ShellTask(
+    "index",
+    "cp genome.fa index; bwa index index/genome.fa; samtools faidx index/genome.fa",
+    inputs=["genome.fa"],
+    outputs=["index/"],
+)
 align = ShellTask(
     "align",
-    r'zcat $reads | bwa mem -t $cpus -R "@RG\tID:$sample\tSM:$sample" index/genome - | samtools sort -o $bam',
-    inputs={"reads": "reads/$sample.fq.gz", "index": "index/"},
-    outputs={"bam": "aligned/$sample.bam"},
-    log="logs/$sample.txt",
+    r'zcat $reads | bwa mem -R "@RG\tID:$sample.$lane\tSM:$sample" index/genome.fa - | samtools sort -o $bam',
+    inputs={"reads": "reads/$sample.$lane.fq.gz", "index": "index/"},
+    outputs={"bam": temp("lanes/$sample.$lane.bam")},
+    log="logs/$sample.$lane.txt",
 )
-index_bam = ShellTask("index_bam", "samtools index $bam", inputs=["$bam"], outputs=["aligned/$sample.bam.bai"])
+merge = ShellTask(
+    "merge",
+    "samtools merge -p $merged $bam; samtools index $merged",
+    inputs=["$bam"],
+    outputs={"merged": "merged/$sample.bam", "bai": "merged/$sample.bam.bai"},
+)
 call = ShellTask(
     "call",
-    "bcftools mpileup -f genome.fa $bam | bcftools call -mv | bcftools view -e 'QUAL<$quality' -o $calls",
-    inputs=["genome.fa", "aligned/*.bam*"],
-    outputs={"calls": "calls.vcf"},
+    """bcftools mpileup -f index/genome.fa -r $contig $tumour_merged $normal_merged | bcftools call -mv |
+    bcftools view -i 'QUAL>=$quality && GT[0]="alt" && GT[1]="ref"' -o $part""",
+    inputs=["index/", "$tumour_merged", "$tumour_bai", "$normal_merged", "$normal_bai"],
+    outputs={"part": temp("parts/$patient.$contig.vcf")},
 )
+gather = ShellTask("gather", "bcftools concat -o $vcf $part", inputs=["$part"], outputs={"vcf": "somatic/$patient.vcf"})
 
 
-@workflow(volume=Volume("lab", str(Path.cwd())), cache=True)
+@workflow(volume=Volume("lab", str(Path.cwd())), cache=True, strict=True)
 def variants(quality: int = 20) -> None:
-    call(index_bam.map(align.map(find_files("reads/$sample.fq.gz"), genome=index())), quality=quality)
+    lanes = align.map(read_rows("samples.csv"), genome=index())
+    samples = merge.map(lanes.group("sample"))
+    pairs = samples.where(kind="tumour").join(samples.where(kind="normal"), on="patient", names=("tumour", "normal"))
+    parts = call.map(pairs.cross(contig=["chr1", "chr2"]), quality=quality)
+    gather.map(parts.group("patient"))

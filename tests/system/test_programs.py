@@ -140,8 +140,8 @@ def test_flow_of_flows(environment: dict[str, str], tmp_path: Path) -> None:
 
 def test_simulate_reads(environment: dict[str, str], tmp_path: Path) -> None:
     lines = output([str(PROGRAMS / "simulate_reads.py"), "A"], environment, tmp_path)
-    assert (len(lines), lines[0]) == (5, "A has C at 1371")
-    assert (tmp_path / "reads/A.fq.gz").is_file()
+    assert (len(lines), lines[0]) == (4, "A has C at chr1:770")
+    assert (tmp_path / "reads/A-tumour.2.fq.gz").is_file()
 
 
 def test_three_environments(environment: dict[str, str], tmp_path: Path) -> None:

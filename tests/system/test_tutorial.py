@@ -1,4 +1,4 @@
-"""The tutorial, followed from top to bottom: its files are saved, its commands run, and their output is compared.
+"""The tutorials, followed from top to bottom: their files are saved, their commands run, and the output is compared.
 
 Each machine is a home folder with a loopback address of its own, and a script in place of `ssh` enters it.
 `test_up.py` uses the real one.
@@ -6,6 +6,7 @@ Each machine is a home folder with a loopback address of its own, and a script i
 
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -16,8 +17,10 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.config.config import EXAMPLES
 from meshflow.machines import node_process
 from tests.patience import PATIENCE_S
+from tests.skips import needs_program
 from tests.source_tree import ROOT
 
 pytestmark = pytest.mark.system
@@ -124,23 +127,44 @@ def fits(shown: str, output: str) -> bool:
     return re.fullmatch("".join(parts), output, re.DOTALL) is not None
 
 
-def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
-    for name, language, text in BLOCK.findall(on_loopback((ROOT / "docs/tutorial.md").read_text())):
-        file = lab.folder("lab1") / name
-        if language == "python":
+def follow(lab: Lab, page: str) -> None:
+    """A block of Python without the name of a file goes into the last one, above its workflow."""
+    file = Path()
+    for name, language, text in BLOCK.findall(on_loopback((ROOT / "docs" / page).read_text())):
+        if language == "python" and name:
+            file = lab.folder("lab1") / name
             file.write_text(text)
+        elif language == "python":
+            file.write_text(file.read_text().replace("\n\n@workflow", f"{text}\n\n@workflow"))
         elif language == "diff":
             file.write_text(patched(file.read_text(), text))
         else:
             assert COMMAND.match(text), text
             for machine, command, shown in COMMAND.findall(text):
-                if command.startswith("meshflow node "):
-                    output = lab.start_node(machine, command)
-                else:
-                    code, output = lab.run(machine, command)
-                    assert code == (RUN_FAILED if "expansion failed" in shown else 0), f"{command}\n{output}"
-                if command.startswith("meshflow stop "):
-                    lab.wait_for_node(machine)
-                assert fits(shown, output), f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
+                check_command(lab, machine, command, shown)
+
+
+def check_command(lab: Lab, machine: str, command: str, shown: str) -> None:
+    if command.startswith("meshflow node "):
+        output = lab.start_node(machine, command)
+    else:
+        code, output = lab.run(machine, command)
+        assert code == (RUN_FAILED if re.search(r"(?m)^\w+ failed ", shown) else 0), f"{command}\n{output}"
+    if command.startswith("meshflow stop "):
+        lab.wait_for_node(machine)
+    assert fits(shown, output), f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
+
+
+def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
+    follow(lab, "tutorial.md")
     assert not lab.nodes
     assert not list(lab.root.glob(f"*/{UP}"))
+
+
+@needs_program("bwa")
+@needs_program("samtools")
+@needs_program("bcftools")
+def test_the_second_tutorial_builds_the_example_variants(lab: Lab) -> None:
+    shutil.copy(EXAMPLES / "programs/simulate_reads.py", lab.folder("lab1"))
+    follow(lab, "tutorial-pipeline.md")
+    assert (EXAMPLES / "variants.py").read_text().endswith((lab.folder("lab1") / "variants.py").read_text())

@@ -2,9 +2,6 @@
 
 import os
 import re
-import shutil
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -14,7 +11,6 @@ import pytest
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.client.planner import Prospect, adopt, dry_run
-from meshflow.config.config import EXAMPLES
 from meshflow.errors import MeshflowError
 from meshflow.models import Action, StopTask
 from meshflow.protocol.records import State
@@ -22,9 +18,8 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.tasks import FunctionTask, NotebookTask, ShellTask
 from meshflow.volumes import Volume, find_files
 from tests.patience import PATIENCE_S
-from tests.skips import needs_program
 from tests.source_tree import ROOT
-from tests.system.real_mesh import eventually, local_mesh
+from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
@@ -33,7 +28,6 @@ PAGE = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/files.md").read_text()
 PROGRAMS = {
     "denoise": 'tr a-z A-Z < "$1"',
     "peakfit": 'echo "fitting $5" >&2; ! grep -q BAD "$5" && echo "$4 $(cat "$5")"',
-    "bwa": f'if [ -e "$0.hold" ]; then touch "$0.held"; exec sleep {PATIENCE_S}; fi; exec {shutil.which("bwa")} "$@"',
 }
 
 Submit = Callable[..., RunHandle]
@@ -492,62 +486,6 @@ def test_a_notebook_is_mapped(submit: Submit, lab: Path) -> None:
     read = NotebookTask("read", "read.ipynb", output="$sample.ipynb", params=["raw"], results=["text"], inputs=files)
     assert submit(lambda: read.map([{"sample": "a"}])).result() == [{"sample": "a", "text": "one\n"}]
     assert (lab / "a.ipynb").exists()
-
-
-@needs_program("bwa")
-@needs_program("samtools")
-@needs_program("bcftools")
-def test_the_daily_moves_on_the_example_variants(
-    client: Client, programs: Path, lab: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(lab)
-    planted: set[str] = set()
-
-    def sequence(*samples: str) -> None:
-        command = [sys.executable, EXAMPLES / "programs/simulate_reads.py", *samples]
-        planted.update(subprocess.check_output(command, text=True, timeout=PATIENCE_S).splitlines())
-
-    def start(quality: int = 20) -> RunHandle:
-        return client.submit(EXAMPLES / "variants.py", {"quality": quality}, keep_going=True)
-
-    def called() -> set[str]:
-        names, *rows = [line.split("\t") for line in Path("calls.vcf").read_text().splitlines() if line[:2] != "##"]
-        cells = [(name, row, cell) for row in rows for name, cell in zip(names, row, strict=True)]
-        return {f"{name} has {row[4]} at {row[1]}" for name, row, cell in cells if cell.startswith("1/1")}
-
-    sequence("A", "B")
-    assert executed(ended(start())) == ["align A", "align B", "call", "index", "index_bam A", "index_bam B"]
-    assert called() == planted
-    assert executed(ended(start())) == []
-
-    sequence("C")
-    assert executed(ended(start())) == ["align C", "call", "index_bam C"]
-    assert called() == planted
-
-    assert executed(ended(start(quality=999))) == ["call"]
-    assert called() == set()
-
-    Path("aligned/B.bam").unlink()
-    assert {*executed(ended(start()))} - {"call"} == {"align B"}
-    assert called() == planted
-
-    sequence("D", "E")
-    Path("reads/D.fq.gz").write_bytes(Path("reads/D.fq.gz").read_bytes()[:5000] + b"damaged" * 100)
-    failed = ended(start(), State.FAILED)
-    assert "sample=D" in failed.reason
-    assert executed(failed) == ["align E", "index_bam E"]
-    assert Path("logs/D.txt").read_text()
-
-    sequence("D")
-    (programs / "bwa.hold").touch()
-    interrupted = start()
-    eventually((programs / "bwa.held").exists, "bwa has started")
-    interrupted.cancel()
-    ended(interrupted, State.CANCELLED)
-    (programs / "bwa.hold").unlink()
-    assert not Path("aligned/D.bam").exists()
-    assert executed(ended(start())) == ["align D", "call", "index_bam D"]
-    assert called() == planted
 
 
 def said(run: RunHandle) -> str:
