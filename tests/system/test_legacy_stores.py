@@ -143,3 +143,19 @@ def test_store_of_format_10_is_fully_readable(make_mesh: MakeMesh) -> None:
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
+
+
+def test_store_of_format_11_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """One run has pooled the temporary files of lanes, beside an optional output. In the other one, a group of the rows
+    of a map with limits lacked the file `lamp`."""
+    mesh = mesh_with(make_mesh, "a7dc726")
+    client = mesh.client()
+    failed, completed = (client.run(record.run) for record in client.runs())
+    rows = [(row["part"], row["rest"], row["pooled"]) for row in completed.result()]
+    assert rows == [(["parts/1", "parts/3"], [], "pools/a"), (["parts/2"], [], "pools/b")]
+    assert sorted(printed(completed)) == ["1", "2", "3"]
+    assert {each.state for each in completed.view().tasks} == {State.COMPLETED}
+    assert printed(failed) == ["doubling"] * 4
+
+    mesh.write("lamp", "on")
+    check_retry(failed.retry(same_code=True))
