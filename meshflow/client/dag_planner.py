@@ -140,7 +140,7 @@ class DagPlanner:
         if not remade and all(fold.states[task].is_final for task in range(fold.total_count)):
             return
         stuck = [task for task, (prospect, _) in findings.items() if prospect in (Prospect.FAIL, Prospect.LEFT_OUT)]
-        for task, why in tasks_in_doubt(fold, [*remade], [*running, *stuck, *self._unasked]).items():
+        for task, why in tasks_in_doubt(fold, [*remade], [*running, *stuck]).items():
             if findings.get(task, (None,))[0] not in (None, Prospect.RUN, Prospect.LEFT_OUT):
                 findings[task] = Prospect.MAY_RUN, why
 

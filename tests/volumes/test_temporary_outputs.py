@@ -154,6 +154,13 @@ def test_step_that_is_left_out_needs_no_files(lab):
     assert lab.run(chain, only="sample=N1") == {}
 
 
+def test_only_makes_the_files_of_other_rows_that_its_group_needs(lab):
+    lab.run(chain)
+    lab.write("raw/T1.2", "new")
+    assert lab.plan(chain, only="lane=2") == {"run": {"trim": 1}, "may_run": {"trim": 1, "align": 2, "merge": 1}}
+    assert lab.run(chain, only="lane=2") == {"trim": 2, "align": 2, "merge": 1}
+
+
 @pytest.mark.parametrize("is_marked", [True, False])
 def test_adopt_without_intermediates(lab, is_marked):
     def flow(mode: int = 1):
