@@ -7,6 +7,7 @@ The programs are in `real/`. Each kind of work starts each system anew, in this 
 """
 
 import argparse
+import compileall
 import json
 import shutil
 import signal
@@ -73,6 +74,7 @@ SYSTEMS = {
 
 def measure(work: Collection[str] = _SAVED["real_work"], keys: Collection[str] = SYSTEMS, rounds: int = 0) -> Report:
     """These kinds of work on these systems. `rounds`: how often; 0: as in `ROUNDS`."""
+    compileall.compile_dir(ROOT / "meshflow", quiet=1)  # As pip does, also where Python is told to keep no byte code.
     values: dict[tuple[str, str, str], list[float]] = {}
     versions: dict[str, str] = {}
     skipped: list[str] = []
