@@ -127,7 +127,7 @@ class Progress:
             if self._is_live:
                 return
             self._held[key] = (event, now)
-            if is_work and not (shape.has_files or shape.has_cache):
+            if is_work and not (shape.has_files or shape.has_cache or self._shapes.is_partial(event.dag)):
                 self._release(key)
             return
         count = self._count(event)
@@ -155,6 +155,8 @@ class Progress:
         names = [
             f"{each.dag}/{each.name}" for each in events if not self._shapes.find(each.dag, each.name)[0].is_builtin
         ]
+        for each in events:
+            self._held.pop((each.dag, each.name), None)
         if names:
             self._add(f"{list_names(names, _MAX_NAMED)} {cause}", now)
 

@@ -56,7 +56,9 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
         hint(f"warning: the large result of {missing[0]}{more} was not kept; persist=True on a task keeps it")
-    is_complete = view.state is State.COMPLETED
+    is_complete = view.is_whole
+    if path is not None and view.state is State.COMPLETED and not is_complete:
+        hint(f"note: {path} was not written, because --only has left out tasks")
     if output == "text" and not is_brief:
         _list_files(results)
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
@@ -72,7 +74,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
                 _save_to_file(run, user_data(value))
             raise
     elif nonempty:
-        if not is_complete:
+        if view.state is not State.COMPLETED:
             hint("the run did not complete; results of the last tasks that did:")
         if size_bytes(user_data(value)) > _MAX_PRINTED_BYTES or not _print(run, value, output):
             _save_to_file(run, user_data(value))

@@ -7,8 +7,8 @@ from meshflow.models.task_data import RETURNED
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_rows import Rows, join_rows
 
-_INHERITED = ("volume", "retries", "retry_delay", "backoff", "timeout", "priority", "persist")
-"""The other defaults of a workflow are meant for its real work."""
+_NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs", "concurrency", "rate")
+"""Defaults of a workflow that are meant for its real work."""
 
 
 class BuiltinStep(Step):
@@ -25,7 +25,7 @@ class BuiltinStep(Step):
         return (RETURNED,)
 
     def _with_defaults(self, defaults: Mapping[str, Any]) -> Self:
-        return super()._with_defaults({name: value for name, value in defaults.items() if name in _INHERITED})
+        return super()._with_defaults({name: value for name, value in defaults.items() if name not in _NOT_INHERITED})
 
     def _join(self, arguments: Any, keywords: Any) -> tuple[Rows, dict[str, Any]]:
         return join_rows(self.name, ()), {}

@@ -67,8 +67,8 @@ class Remover(Mappable):
     _is_remover = True
     _files: _Files | None = None
 
-    def __init__(self, name: str, maker: CallableStep, mapped_readers: Sequence[str]) -> None:
-        super().__init__(name, queue=maker.queue, priority=maker.job_options.priority + 1)
+    def __init__(self, name: str, maker: CallableStep, mapped_readers: Sequence[str], queue: str) -> None:
+        super().__init__(name, queue=queue, priority=maker.job_options.priority + 1)
         self._parents = (maker.name,)
         if maker.splits is not None:
             self._lists, self._splits, self._is_eager = (ValueOf(maker.name),), (maker.name, *mapped_readers), True

@@ -70,5 +70,6 @@ def _add_removers(wiring: Wiring) -> None:
         if not readers:
             _log.warning("no later step has the temp() output of task %r as an input, so it is removed at once", name)
         mapped = [each for each in readers if wiring.task(each).splits is not None]
-        handle: Handle[None] = wiring.add(Remover(wiring.unique_name(f"remove_{name}"), maker, mapped), [name])
+        queue = wiring.task([name, *readers][-1]).queue  # The nodes of the maker may be gone by then.
+        handle: Handle[None] = wiring.add(Remover(wiring.unique_name(f"remove_{name}"), maker, mapped, queue), [name])
         wiring.connect(readers, handle, AFTER_SLOT)

@@ -22,6 +22,7 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
+from meshflow.core.run.failures import LEFT_OUT
 from meshflow.core.run.needs import first_needs, of_rows
 from meshflow.core.run.notes import merged, without_notes
 from meshflow.core.run.outcome import with_note
@@ -183,6 +184,14 @@ class DagView(Struct, frozen=False):
         for place in compress(range(len(self.tasks)), map(attrgetter("limit"), tasks.shapes)):
             self.tasks[place].limit = "" if self.is_mapped(place) else tasks.shapes[place].limit
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether it has completed, and `--only` has left nothing out."""
+        is_partial = self.spec is not None and self.spec.is_partial
+        return self.state is State.COMPLETED and not (
+            is_partial and any(LEFT_OUT in each.reason for each in self.tasks)
+        )
+
     def is_mapped(self, task: int) -> bool:
         """Whether the task at this place is a mapped task, split or not."""
         specs = () if self.spec is None else self.spec.tasks
@@ -286,6 +295,12 @@ class RunView:
     def is_ended(self) -> bool:
         """Whether the run and all its dag runs have ended, as far as the logs were applied."""
         return self.state.is_final and all(dag.state.is_final for dag in self.dags.values())
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it has completed, and `--only` has left nothing out."""
+        partial = [dag for dag in self.dags.values() if dag.spec is not None and dag.spec.is_partial]
+        return self.state is State.COMPLETED and all(dag.is_whole for dag in partial)
 
     @property
     def counts(self) -> Counts:
@@ -565,6 +580,8 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         dag.counts.end(entry, is_mapped=is_mapped)
     task.attempt, task.node = entry.attempt - task.returns if entry.attempt else task.attempt, entry.node or task.node
     task.started_at = entry.started_at or task.started_at
+    if entry.reason.startswith(LEFT_OUT):  # Its job has only looked at its row.
+        task.attempt, task.node, task.started_at = 0, "", None
     task.ended_at = entry.ended_at or at
     task.reason, task.usage = _sanitize(entry.reason), entry.usage
     dag.notes = merged(dag.notes, entry.reason)

@@ -54,6 +54,11 @@ class Shapes:
         self._view = view
         self._by_dag: dict[str, dict[str, TaskSpec]] = {}
 
+    def is_partial(self, dag: str) -> bool:
+        """Whether `--only` may leave out tasks of this dag run."""
+        spec = self._view.dags[dag].spec
+        return spec is not None and spec.is_partial
+
     def find(self, dag: str, task: str) -> tuple[TaskSpec, bool]:
         """The definition of a task, or of the mapped task of an instance, and whether the task is work."""
         if dag not in self._by_dag:

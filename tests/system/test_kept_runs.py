@@ -42,3 +42,26 @@ def test_kept_steps_print_no_rows_but_their_own_results(mesh: RealMesh, tmp_path
     assert re.search(r"pipe completed in .*, nothing to do, 2 tasks kept\n$", second.stderr)
     assert "started" not in second.stderr
     assert mesh.cli("run", "pipe.py", "measures=true").stdout.split() == ["measure", "size", "3"]
+
+
+def test_partial_run_does_not_replace_the_table_of_all_rows(mesh: RealMesh, tmp_path: Path) -> None:
+    mesh.write(
+        "fits.py",
+        """
+from meshflow import task, workflow
+
+@task
+def fit(sample):
+    return {"sample": sample}
+
+@workflow
+def fits():
+    return fit.map(["a", "b"])
+""",
+    )
+    (table := tmp_path / "all.csv").write_text("of all")
+    said = mesh.cli("run", "fits.py", "--only", "sample=a", "-O", str(table)).stderr
+    assert table.read_text() == "of all"
+    assert "was not written" in said
+    assert "fit[1] sample=b started" not in said
+    assert said.endswith("(1 ran, 0 kept)\n")

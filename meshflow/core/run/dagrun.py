@@ -697,7 +697,9 @@ class DagRun(TaskGraph):
     def _blocker(self, task: int) -> int | None:
         """The failed task because of which this one cannot run; None: it can."""
         causes, partial, spec = self.missing.causes, self.missing.partial, self.tasks.shapes[task]
-        for parent, _ in self._parents[task] if partial and (spec.has_files or not spec.always) else ():
+        for parent, slot in self._parents[task] if partial else ():
+            if spec.always and not spec.has_files and slot in _ORDER_SLOTS:  # It only cleans up.
+                continue
             if parent in self.missing.left_out or (parent in partial and parent not in self.followed(task)):
                 return partial.get(parent, parent)
         for parent, _ in () if spec.always else self._parents[task]:

@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from meshflow.core.run.failures import LEFT_OUT
 from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
@@ -186,7 +185,7 @@ def _flow(run: RunHandle, dag: "DagView", task: "TaskView") -> RunHandle | None:
 
 def _merge(results: dict[str, Any], view: "RunView") -> Any:
     """The only result of a completed run, or else a dictionary. None: there is none."""
-    if len(results) == 1 and view.state is State.COMPLETED:
+    if len(results) == 1 and view.is_whole:
         return next(iter(results.values()))
     return {name: user_data(each) for name, each in results.items()} or None
 
@@ -200,7 +199,7 @@ def _final_tasks(dag: "DagView") -> list["TaskView"]:
     removers = {edge.child for edge in edges if dag.spec.tasks[edge.child].is_remover}
     edges = tuple([edge for edge in edges if edge.child not in removers])
     inner = {edge.parent for edge in edges} | removers
-    if dag.state is not State.COMPLETED or any(task.reason.startswith(LEFT_OUT) for task in dag.tasks):
+    if not dag.is_whole:
         without_results = {place for place, task in enumerate(tasks) if not _completed(dag, task)}
         inner -= {edge.parent for edge in edges if edge.child in without_results}
     elif dag.result:
