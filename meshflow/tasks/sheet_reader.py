@@ -2,11 +2,14 @@
 
 import dis
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Any, Unpack
 
+from meshflow.core.run.notes import TWICE
 from meshflow.errors import UsageError
+from meshflow.labels import label_of
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -18,6 +21,7 @@ from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.table_handle import TableHandle
 from meshflow.tasks.table_task import TableTask
+from meshflow.volumes import remarks
 from meshflow.volumes.volume import Volume
 
 
@@ -44,6 +48,9 @@ class SheetReader(BuiltinStep):
             rows = parse_sheet(file.read(MAX_SHEET_BYTES + 1), str(files[0]), **self._reading)
         if not rows and not self._allow_empty:
             raise UsageError(f"{files[0]} has no rows below its headings; if there may be none, write allow_empty=True")
+        counts = Counter(tuple(row.items()) for row in rows)
+        for row in [row for row, count in counts.items() if count > 1][:1]:
+            remarks.tell(TWICE, self.name, f"{files[0]}: {label_of(dict(row))}")
         data[RETURNED] = (rows,)
         return Action(data)
 

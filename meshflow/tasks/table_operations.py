@@ -3,12 +3,14 @@
 An operation first *picks* the rows from which each new row is made, and then combines them. To pick, it needs only the
 keys, so it can do so before the steps have run that add the other values.
 
-Invariant: keys are compared as texts, so `1` in a workflow is `"1"` in a sheet, and not `"001"`.
+Invariant: keys are compared as texts, so `1` in a workflow is `"1"` in a sheet, and not `"001"`. Only `where` takes a
+number for a number.
 """
 
 import logging
 import math
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import product
 from typing import Any, ClassVar
@@ -244,15 +246,32 @@ class Where(Operation):
         return [((place,),) for place in places]
 
     def _fitting(self, table: Table, name: str, wanted: Sequence[Any]) -> list[bool]:
-        values, texts = [self._value(row, name) for row in table], {*map(str, wanted)}
-        folded, numbers = {text.casefold() for text in texts}, {each for each in wanted if not isinstance(each, str)}
-        present = {*map(str, values)}
-        if alike := [text for text in present - texts if text.strip().casefold() in folded]:
-            raise BadKeys(f"a row has {name}={min(alike)!r}, which where({name}=...) has in another spelling; use one")
-        if self.allows_empty or len(wanted) < 2 or not (unused := texts - present - {*map(str, numbers)}):
-            return [str(each) in texts or (isinstance(each, int | float) and each in numbers) for each in values]
-        raise BadKeys(f"no row has {name}={min(unused)}; if there may be none, write allow_empty=True")
+        values = [self._value(row, name) for row in table]
+        texts = {*map(str, values)}
+        matches = [{text for text in texts if _means(text, each)} for each in wanted]
+        fitting = set().union(*matches)
+        for text in sorted(texts - fitting):
+            if any(_means(text.strip().replace(",", ".").casefold(), _folded(each)) for each in wanted):
+                raise BadKeys(f"a row has {name}={text!r}, which where({name}=...) has in another spelling; use one")
+        unused = [each for each, own in zip(wanted, matches, strict=True) if not own]
+        if unused and fitting and not self.allows_empty:
+            raise BadKeys(f"no row has {name}={unused[0]}; if there may be none, write allow_empty=True")
+        return [str(each) in fitting for each in values]
 
     def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
         """As for all operations."""
         return dict(parts[0][0])
+
+
+def _means(text: str, wanted: object) -> bool:
+    """Whether a value with this text is the wanted one. A number, True or False may be written in any way."""
+    if isinstance(wanted, bool):
+        return text.casefold() == str(wanted).casefold()
+    if isinstance(wanted, int | float):
+        with suppress(ValueError):
+            return (int(text) if text.isdigit() else float(text)) == wanted
+    return text == str(wanted)
+
+
+def _folded(wanted: object) -> object:
+    return wanted.strip().replace(",", ".").casefold() if isinstance(wanted, str) else wanted

@@ -279,3 +279,9 @@ def test_join_by_keys_with_other_names(lab):
     lab.run(flow)
     found = [(row["sample"], row["bam"], row["input_sample"], row["input_bam"]) for row in lab.last.result()]
     assert found == [(name, f"lanes/{name}.1", "N1", "lanes/N1.1") for name in ("T1", "T2")]
+
+
+def test_row_that_is_in_the_sheet_twice_gets_a_note(lab):
+    lab.write("samples.csv", SHEET + "q,normal,N2,1\n")
+    lab.run(lambda: read_rows("samples.csv"))
+    assert "same row twice: read_rows (samples.csv: patient=q kind=normal sample=N2 lane=1)" in lab.last.view().notes

@@ -48,6 +48,7 @@ def test_files_are_removed_and_made_again_only_for_who_needs_them(lab):
     assert lab.run(chain) == ALL
     assert (lab.files("trimmed"), lab.files("lanes"), lab.files(".meshflow/old")) == ([], [], [])
     assert lab.last.result()[0]["all"] == "merged/T1"
+    assert [each.file.key for each in lab.last.files()] == [f"merged/{name}" for name in ("T1", "N1", "T2", "N2")]
     assert (lab.plan(chain), lab.run(chain)) == ({}, {})
 
     (lab.folder / "merged/T1").unlink()

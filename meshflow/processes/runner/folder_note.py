@@ -99,7 +99,7 @@ class FolderCheck:
 
     def apply(self, outcome: Outcome, chosen: str, run: RunId, ask: Callable[[Request], Answer]) -> Outcome:
         """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any."""
-        summary = outcome.reason.partition("\n")[0]
+        summary = outcome.reason.partition("\n")[0].partition("(command: ")[0]  # Its words are not what was missed.
         may_miss = outcome.state is State.FAILED and _MISSING.search(summary)
         found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder}

@@ -275,17 +275,17 @@ class RunFile(NamedTuple):
 
 
 def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
-    """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
-    files are not known any more."""
+    """The outputs of all completed steps, except temporary ones, in the order of the tasks. If the results of a dag run
+    were removed, its files are not known any more."""
     from meshflow.packing.datasets import load_data
-    from meshflow.volumes.output_files import outputs_of
+    from meshflow.volumes.output_files import TEMPORARY_KEY, outputs_of
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():
         own = [] if dag.spec is None else [dag.tasks[at] for at, task in enumerate(dag.spec.tasks) if task.has_files]
         steps = [each.name for task in own for each in (task, *map(dag.tasks.__getitem__, task.instances or ()))]
         results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
-        found += [
-            RunFile(name, step, file) for step, data in results.items() for file in outputs_of(load_data(data), step)
-        ]
+        for step, data in ((step, load_data(data)) for step, data in results.items()):
+            temporary = {file.key for each in data for own in each.get(TEMPORARY_KEY, {}).values() for file in own}
+            found += [RunFile(name, step, file) for file in outputs_of(data, step) if file.key not in temporary]
     return found
