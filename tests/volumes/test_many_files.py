@@ -10,12 +10,13 @@ import pytest
 
 from meshflow import task, workflow
 from meshflow.client.client import Client
-from meshflow.client.planner import Prospect, adopt, dry_run
+from meshflow.client.planner import adopt, dry_run
 from meshflow.errors import MeshflowError
 from meshflow.models import Action, StopTask
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from meshflow.tasks import FunctionTask, NotebookTask, ShellTask
+from meshflow.views.plan import Prospect
 from meshflow.volumes import Volume, find_files
 from tests.patience import PATIENCE_S
 from tests.source_tree import ROOT
