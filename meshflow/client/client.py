@@ -349,10 +349,10 @@ class Client(Session):
         packing = {name: options.pop(name) for name in ("queue", "keep_data", "warm", "environment") if name in options}
         return self.submit_packed(find_and_pack(self, workflow, arguments, **packing), **options)
 
-    def _check_only(self, submission: "Submission", part: "Part") -> None:
-        from meshflow.client.planner import check_only
+    def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
+        from meshflow.client.planner import completed_part
 
-        check_only(submission, part)
+        return completed_part(submission, part)
 
     def retry(
         self, run: str | RunHandle, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]

@@ -34,7 +34,7 @@ from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Temporary, Value
 from meshflow.protocol.structs import replace
 from meshflow.store.memory import MemoryStore
-from meshflow.tasks.asked_rows import fits, is_asked, own_rows, wanted_values
+from meshflow.tasks.asked_rows import fits, is_asked, own_rows, values_of, wanted_values
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.output_check import OutputCheck
@@ -77,6 +77,9 @@ class DagPlanner:
         self._unasked_rows: dict[int, list[int]] = {}
         self._unasked: list[int] = []
         """The instances whose foreseen rows `only` does not ask for."""
+        self._foreseen: dict[int, list[dict[str, Any]]] = {}
+        """The rows of each map, if only some are asked for."""
+        self._joins: list[int] = []
         self.rows: list[Mapping[str, Any]] | None = None
         """None: it looks at receipts, and not only for rows."""
         edges = definition.spec.edges
@@ -243,7 +246,9 @@ class DagPlanner:
         task._foretells |= bool(self._wanted)
         outcome, split = split_of(task, job, {})
         if self._wanted and split is not None and split.foresight is not None:
-            rows = split.foresight.rows
+            rows = self._foreseen[number] = split.foresight.rows
+            if isinstance(task, TableTask) and task._operation.verb == "join":
+                self._joins.append(number)
             if not isinstance(task, TableTask):
                 self._unasked_rows[number] = [at for at, row in enumerate(rows) if not fits([row], self._wanted)]
             if self.rows is not None:
@@ -261,6 +266,18 @@ class DagPlanner:
             self.rows += own_rows(self._bundle(number).task(task.name))
         has_failed = any(prospect is Prospect.FAIL for prospect, _ in self._findings.values())
         return self.rows, not has_failed and all(spec.tasks[task].is_remover for task in self._fold.unsplit())
+
+    def partners(self) -> list[Mapping[str, Any]]:
+        """After `collect_rows`: the rows from which the pairs are made that `only` names."""
+        fold = self._fold
+        rows = {
+            task: row
+            for step, own in self._foreseen.items()
+            for task, row in zip(fold.instances(step), own, strict=True)
+        }
+        pairs = [task for join in self._joins for task in fold.instances(join) if fits([rows[task]], self._wanted)]
+        named = [task for task in pairs if all(values_of([rows[task]], name) for name in self._wanted)]
+        return [rows[task] for task in (*named, *fold.above(named)) if task in rows]
 
     def _is_called(self, task: int) -> bool:
         return not self._mode.is_dry and self._fold.mapped_of(task) in self._before_files

@@ -14,12 +14,13 @@ from meshflow.core.run.notes import VERSIONS
 from meshflow.errors import UsageError
 from meshflow.packing.submission import Submission
 from meshflow.pickling.run_data import fetched_by
+from meshflow.protocol.graph import ONLY
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun
 from meshflow.session.runs.part import Only, Part, Steps, restricted
 from meshflow.session.runs.session import given_config
 from meshflow.store.memory import MemoryStore
-from meshflow.tasks.asked_rows import values_of
+from meshflow.tasks.asked_rows import values_of, wanted_values
 from meshflow.views.plan import PlannedTask, RunPlan
 from meshflow.volumes.keys import format_keys
 
@@ -63,7 +64,7 @@ def plan(
     if submission.has_parts:
         raise UsageError("a flow of flows packs its flows only when it runs; use --dry-run or --adopt on each of them")
     if part.only:
-        check_only(submission, part)
+        part = completed_part(submission, part)
     tasks: list[PlannedTask] = []
     other_versions: list[str] = []
     with _planners(restricted(submission, part), Mode(adopts, is_dry, remake)) as planners:
@@ -73,14 +74,18 @@ def plan(
     return RunPlan(submission.spec.name, tuple(tasks), (VERSIONS.sentence(other_versions),) if other_versions else ())
 
 
-def check_only(submission: Submission, part: Part) -> None:
-    """Look for the rows that `only` asks for. If some rows are not known before the run, there is only a warning.
+def completed_part(submission: Submission, part: Part) -> Part:
+    """The part with the rows that those of `only` are joined with. If it names a value that only a task can make,
+    there is a warning.
 
     Raises:
         UsageError: no row has one of its values.
     """
     with _planners(restricted(submission, part), Mode()) as planners:
-        found = [planner.collect_rows() for planner in planners]
+        found, partners = [], list[Mapping[str, Any]]()
+        for planner in planners:
+            found.append(planner.collect_rows())
+            partners += planner.partners()
     rows = [row for own, _ in found for row in own]
     for text in part.only:
         name, _, value = text.partition("=")
@@ -95,6 +100,11 @@ def check_only(submission: Submission, part: Part) -> None:
         if all(is_whole for _, is_whole in found):
             raise UsageError(f"--only: {problem}")
         _log.warning("--only: %s; this is right only if a task makes such a row", problem)
+    wanted = wanted_values(ONLY + each for each in part.only)
+    more = [f"{name}={each}" for name, texts in wanted.items() for each in sorted(values_of(partners, name) - texts)]
+    if more:
+        _log.warning("--only also takes %s, with which its rows are joined", format_keys(more))
+    return part._replace(only=(*part.only, *more))
 
 
 @contextmanager

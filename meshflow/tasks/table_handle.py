@@ -62,13 +62,19 @@ class TableHandle(Handle[T]):
             raise UsageError("cross() needs values; write it like cross(contig=['chr1', 'chr2'])")
         return self._apply(Cross(()), *tables, **values)
 
-    def where(self, /, *, allow_empty: bool = False, **values: Any) -> "TableHandle[list[dict[str, Any]]]":
+    def where(
+        self, /, *others: object, allow_empty: bool = False, **values: Any
+    ) -> "TableHandle[list[dict[str, Any]]]":
         """The rows with these values; a list stands for any of its elements. If there is none, this is an error, unless
         `allow_empty`."""
         from meshflow.tasks.table_operations import Where
 
         wanted = [tuple(each) if isinstance(each, list | tuple | set | range) else (each,) for each in values.values()]
-        if not values or not all(isinstance(one, str | int | float | None) for each in wanted for one in each):
+        if (
+            others
+            or not values
+            or not all(isinstance(one, str | int | float | None) for each in wanted for one in each)
+        ):
             raise UsageError(
                 "where() takes texts and numbers, or lists of them, as in where(kind='tumour'); for other conditions, "
                 "write a task that returns the rows"

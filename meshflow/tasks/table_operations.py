@@ -108,6 +108,10 @@ class Operation:
             raise UsageError(f"{self.verb} would give {count} rows, but a map may have {MAX_ROWS}")
 
 
+def _loosely(key: Sequence[str]) -> tuple[str, ...]:
+    return tuple([each.strip().casefold().lstrip("0") for each in key])
+
+
 def _is_empty(value: object) -> bool:
     return value is None or str(value) == "" or (isinstance(value, float) and math.isnan(value))
 
@@ -121,11 +125,11 @@ class Group(Operation):
     def picks(self, tables: Sequence[Table]) -> list[Pick]:
         """As for all operations."""
         places = self._places(tables, 0)
-        spellings: dict[str, list[tuple[str, ...]]] = {}
+        spellings: dict[tuple[str, ...], list[tuple[str, ...]]] = {}
         for key in places:
-            spellings.setdefault("\0".join(each.strip() for each in key).casefold(), []).append(key)
+            spellings.setdefault(_loosely(key), []).append(key)
         if alike := [key for keys in spellings.values() if len(keys) > 1 for key in keys]:
-            _log.warning("these groups differ only in case or spaces: %s", self._named(alike))
+            _log.warning("these groups differ only in case, spaces or leading zeros: %s", self._named(alike))
         return [(each,) for each in places.values()]
 
     def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
@@ -170,6 +174,11 @@ class Join(Operation):
         if problems and not self.drops_unmatched:
             raise BadKeys(
                 f"keys of a join do not match: {'; '.join(problems)}; to leave them out, give unmatched='drop'"
+            )
+        folded = {_loosely(key): key for key in right.keys() - left.keys()}
+        for key in sorted(key for key in left.keys() - right.keys() if _loosely(key) in folded):
+            raise BadKeys(
+                f"a join has {self._named([key])} and {self._named([folded[_loosely(key)]], 1)}; use one spelling"
             )
         if problems and left and right and left.keys().isdisjoint(right):
             raise BadKeys(f"no keys of a join match: {'; '.join(problems)}")

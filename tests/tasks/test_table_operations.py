@@ -35,6 +35,7 @@ def test_where_takes_a_number_for_a_number_and_a_text_for_a_text(wanted, found):
         (Group(("k",)), [rows("k", ["a", "b"])], "needs one value"),
         (Join(("k",), ("k",)), [rows("k", "007"), rows("k", 7)], "left rows have k=007; only the right rows have k=7"),
         (Join(("k",), ("k",), None, True), [rows("k", "a"), rows("k", "b")], "no keys of a join match"),
+        (Join(("k",), ("k",), None, True), [rows("k", "a", "01"), rows("k", "a", 1)], "k=01 and k=1"),
         (Cross(()), [rows("k", 1), rows("k", 2)], "'k' twice"),
         (Cross(()), [rows("a", *range(1000)), rows("b", *range(1000))], "would give 1000000 rows"),
     ],

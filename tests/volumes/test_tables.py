@@ -209,8 +209,8 @@ def test_until_and_again(lab):
     assert lab.run(somatic, until="merge") == {"align": 5, "merge": 4}
     assert len(lab.last.result()) == 4
     lab.run(somatic)
-    assert lab.plan(somatic, again="merge", only="sample=N2")["run"] == {"merge": 1}
-    assert lab.run(somatic, again="merge", only="sample=N2") == {"merge": 1}
+    assert lab.plan(somatic, again="merge", only="patient=q")["run"] == {"merge": 2}
+    assert lab.run(somatic, again="merge", only="sample=N2", until="merge") == {"merge": 1}
     assert lab.run(somatic, again="merge") == {"merge": 4}
 
 
@@ -285,3 +285,8 @@ def test_row_that_is_in_the_sheet_twice_gets_a_note(lab):
     lab.write("samples.csv", SHEET + "q,normal,N2,1\n")
     lab.run(lambda: read_rows("samples.csv"))
     assert "same row twice: read_rows (samples.csv: patient=q kind=normal sample=N2 lane=1)" in lab.last.view().notes
+
+
+def test_only_takes_the_partner_of_a_sample_too(lab, caplog):
+    assert lab.run(somatic, only="sample=T2") == {"align": 2, "merge": 2, "call": 2}
+    assert "--only also takes sample=N2" in caplog.text

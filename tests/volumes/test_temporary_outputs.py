@@ -10,7 +10,7 @@ from meshflow.models import Dag
 from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import eventually, local_mesh
-from tests.volumes.pipelines import SHEET, Project
+from tests.volumes.pipelines import SHEET, Project, ran
 
 pytestmark = pytest.mark.system
 
@@ -205,3 +205,16 @@ def test_adopt_names_a_result_that_is_older_than_what_its_missing_inputs_come_fr
     os.utime(lab.folder / "raw/T1.2", (2e9, 2e9))
     doubts = [each.why for each in adopt(lab.flow(chain)).tasks if "although" in each.why]
     assert doubts == ["although merged/T1 is older than its input raw/T1.2"]
+
+
+def test_retry_without_cache_keeps_makers_until_their_files_are_needed(lab):
+    picky = ShellTask("picky", "grep -v T2 $cut > $out", inputs=["$cut"], outputs={"out": "out/$sample.$lane"})
+
+    def flow():
+        picky.options(cache=False).map(trim.options(cache=False).map(read_rows("samples.csv")))
+
+    lab.run(flow, state=State.FAILED, keep_going=True)
+    assert [each.task for each in lab.last.plan_retry().again] == ["picky[3]", "remove_trim[3]"]
+    again = lab.last.retry(again=["picky[0]"])
+    assert again.wait(PATIENCE_S) is State.FAILED
+    assert (ran(again), lab.files("trimmed")) == ({"trim": 1, "picky": 1}, ["T2.1"])

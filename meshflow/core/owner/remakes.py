@@ -32,7 +32,7 @@ class Remakes:
             is_removed = fold.removals(maker) > files.remade.get(maker, 0)
             if name in files.absent or is_removed or not fold.states[maker].is_final:
                 makers[maker] = name
-        return self._remake([*makers], reader)
+        return self._remake([each for each in makers if not self._has_had_its_attempt(each)], reader)
 
     def after(self, end: TaskEnded) -> Iterator[Recall]:
         """A step has ended. If nothing follows it, it must have its outputs."""
@@ -67,7 +67,7 @@ class Remakes:
                 yield Recall(tasks, why, ValuesLost(done, changed=maker))
 
     def _has_had_its_attempt(self, task: int) -> bool:
-        if not self._fold.tasks.shapes[task].at_most_once:
+        if not (self._fold.tasks.shapes[task].at_most_once and self._fold.has_result(task)):
             return False
         end = self._fold.ends[task]
         return end.attempt > 0 and not end.reason.startswith(CACHED)

@@ -5,7 +5,16 @@ from collections.abc import Iterator
 from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.protocol import dependencies
 from meshflow.protocol.graph import DagSpec, instance_name
-from meshflow.protocol.records import Noted, SingleEntry, State, StopAsked, TaskEnded, TaskStarted, ValuesLost
+from meshflow.protocol.records import (
+    Noted,
+    SingleEntry,
+    State,
+    StopAsked,
+    TaskEnded,
+    TaskStarted,
+    Temporary,
+    ValuesLost,
+)
 
 _RESULTS = (State.COMPLETED, State.STOPPED)
 _CUT_OFF = (State.LOST, State.CANCELLED)
@@ -95,7 +104,7 @@ class History(Numbering):
         is_unobserved = is_cut_off or entry.dependencies == dependencies.UNKNOWN
         if is_unobserved or entry.dependencies:
             times = (entry.started_at, entry.ended_at)
-            record = dependencies.decode(entry.dependencies)
+            record = _lasting(dependencies.decode(entry.dependencies), entry.temporary)
             is_result = entry.state in _RESULTS and not entry.retry
             head = (self._dag_run, entry.task, self.name(entry.task))
             self._attempts.append(RecordedAttempt(*head, *times, record, is_result, is_unobserved))
@@ -131,3 +140,13 @@ class History(Numbering):
             yield RecordedAttempt(
                 self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
             )
+
+
+def _lasting(record: dependencies.Record, temporary: Temporary | None) -> dependencies.Record:
+    """Without the temporary outputs. The new run makes them again if a step needs them."""
+    if temporary is None:
+        return record
+    trees = tuple([name for name in temporary.names if name.endswith("/")])
+    own = [each for each in record.dependencies if each.name in temporary.names or each.name.startswith(trees)]
+    gone = dict.fromkeys(each for each in own if each.kind is dependencies.Kind.SAVED)
+    return record._replace(dependencies=tuple([each for each in record.dependencies if each not in gone]))

@@ -619,6 +619,8 @@ class Retry:
                 end = replace(
                     entry, task=number, value=replace(entry.value, holder=NO_NODE), reason=without_notes(entry.reason)
                 )
+                if end.temporary is not None:  # They may have been removed since.
+                    end = replace(end, temporary=replace(end.temporary, absent=end.temporary.names))
                 # Tasks that are skipped as a consequence may have another state in the old run, which was stopping.
                 for each in (end, *fold.apply(_without_values(end)).ended):
                     yield from self._ask(*log.add(each, (each.value, *(each.rows or ()))))

@@ -163,12 +163,11 @@ class Session:
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
         part = Part.of(only, until, again)
+        part = self._completed_part(submission, part) if part.only else part
         placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
         check_placement(submission, placement, self.mesh)
         if submission.environments.locks:
             refuse_old_nodes(self.mesh)
-        if part.only:
-            self._check_only(submission, part)
         submission = placed(restricted(for_nodes(submission, self.mesh), part), placement)
         submission = remaking(submission, self.mesh) if remake else submission
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
@@ -190,8 +189,9 @@ class Session:
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
 
-    def _check_only(self, submission: "Submission", part: "Part") -> None:
-        """Refuse values that no row has, as far as this can be found out here."""
+    def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
+        """A `Client` looks at the rows that it asks for."""
+        return part
 
     def _submitted_before(self, id: str | None, record: RunRecord, submission: "Submission") -> RunHandle | None:
         from meshflow.session.runs.creation import check_same
