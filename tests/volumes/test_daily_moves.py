@@ -213,8 +213,10 @@ class Days:
         if not only:
             return asked, asked
         ((key, value),) = only.items()
-        asked = {name for name in asked if any(getattr(each, key) == value for each in jobs[name].lanes)} | {"indexed"}
-        due = {name for name in asked if all(getattr(each, key) == value for each in jobs[name].lanes)}
+        pairs = [[getattr(each, key) for each in jobs[name].lanes] for name in asked if jobs[name].step == "call"]
+        values = {value}.union(*[pair for pair in pairs if value in pair])
+        asked = {name for name in asked if any(getattr(each, key) in values for each in jobs[name].lanes)} | {"indexed"}
+        due = {name for name in asked if all(getattr(each, key) in values for each in jobs[name].lanes)}
         return asked, due
 
     def check(self, *, damaged=None, retries=None, only=None, until=None, again=None):
