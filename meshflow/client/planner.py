@@ -22,6 +22,7 @@ from meshflow.session.runs.session import given_config
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks.asked_rows import values_of, wanted_values
 from meshflow.views.plan import PlannedTask, RunPlan
+from meshflow.views.plan import Prospect as Prospect
 from meshflow.volumes.keys import format_keys
 
 _WHOLE = Part()

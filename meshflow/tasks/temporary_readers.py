@@ -5,6 +5,7 @@ Invariant: in case of doubt a step is a reader. This only delays a removal.
 
 import logging
 from collections.abc import Iterator
+from string import Template
 
 from meshflow.models.wiring import Handle, Wiring
 from meshflow.protocol.graph import AFTER_SLOT
@@ -32,35 +33,42 @@ def record_reader(wiring: Wiring, step: CallableStep) -> list[str]:
 
 
 def _makers(wiring: Wiring, step: CallableStep, name: FileName, before: list[str]) -> Iterator[str]:
-    if name.is_one_placeholder and name.placeholders[0] not in {*step._keywords, *step._workflow_values}:
-        yield from (each for each in _sources_of(wiring, step, name.placeholders[0]) if each in wiring.readers)
-        return
+    """A name that begins with a label, such as `$bam*`, stands for what begins like that output."""
+    start = Template.pattern.match(name.text)
+    label = start and (start["named"] or start["braced"])
+    is_of_rows = label and label not in {*step._keywords, *step._workflow_values}
+    outputs = _outputs_named(wiring, step, label) if label and is_of_rows else None
+    if not outputs and not name.is_one_placeholder:  # It begins with another value, such as a sample.
+        outputs = None
+    texts = [name.text] if outputs is None or start is None else [each + name.text[start.end() :] for each in outputs]
     for maker in map(wiring.task, before):
         assert isinstance(maker, CallableStep)
-        if any(name.text == ALL or Pattern(name.text).may_overlap(Pattern(text)) for text in maker._temporary):
+        if outputs is not None and name.is_one_placeholder:
+            is_read = not {*texts}.isdisjoint(maker._temporary)
+        else:
+            is_read = any(Pattern(one).may_overlap(Pattern(other)) for one in texts for other in maker._temporary)
+        if is_read or name.text == ALL:
             yield maker.name
 
 
-def _sources_of(wiring: Wiring, step: CallableStep, label: str) -> Iterator[str]:
-    """The steps whose temporary outputs may be the value of this name in its rows."""
-    ahead = [(parent, label) for parent in step._parents]
+def _outputs_named(wiring: Wiring, step: CallableStep, label: str) -> list[str] | None:
+    """The outputs, as they are written, that may be the value of this name in the rows of a step. None: any may be."""
+    ahead, found = [(parent, label) for parent in step._parents], []
     seen = {*ahead}
     for name, wanted in ahead:
         task, labels = wiring.task(name), [wanted]
-        if isinstance(task, CallableStep) and wanted in task._outputs.labels:
-            text = [*task._outputs][task._outputs.labels.index(wanted)].text
-            yield from [name] if text in task._temporary else []
-            if task._passes_rows:
-                continue
-        if isinstance(task, TableTask):
-            sides = task._operation.sides if isinstance(task._operation, Join) else ()
-            labels += [wanted.removeprefix(f"{side}_") for side in sides]
         if not isinstance(task, CallableStep) or not task._passes_rows or wanted in task.result_names:
-            yield from (name, *wiring.before(name))
-            continue
-        new = {(parent, each) for parent in task._parents for each in labels} - seen
-        ahead += new
-        seen |= new
+            if name in wiring.readers or not wiring.readers.keys().isdisjoint(wiring.before(name)):
+                return None
+        elif wanted in task._outputs.labels:
+            found.append([*task._outputs][task._outputs.labels.index(wanted)].text)
+        else:
+            if isinstance(task, TableTask) and isinstance(task._operation, Join):
+                labels += [wanted.removeprefix(f"{side}_") for side in task._operation.sides]
+            new = {(parent, each) for parent in task._parents for each in labels} - seen
+            ahead += new
+            seen |= new
+    return found
 
 
 def _add_removers(wiring: Wiring) -> None:
