@@ -1,5 +1,6 @@
 """`temp()` on a mesh: when files are removed, and when they are made again."""
 
+import fcntl
 import os
 
 import pytest
@@ -9,7 +10,7 @@ from meshflow.errors import MeshflowError
 from meshflow.models import Dag
 from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
-from tests.system.real_mesh import eventually, local_mesh
+from tests.system.real_mesh import eventually, local_mesh, printed
 from tests.volumes.pipelines import SHEET, Project, ran
 
 pytestmark = pytest.mark.system
@@ -218,3 +219,30 @@ def test_retry_without_cache_keeps_makers_until_their_files_are_needed(lab):
     again = lab.last.retry(again=["picky[0]"])
     assert again.wait(PATIENCE_S) is State.FAILED
     assert (ran(again), lab.files("trimmed")) == ({"trim": 1, "picky": 1}, ["T2.1"])
+
+
+def test_retry_of_a_run_that_ended_while_it_made_a_file_again_mixes_no_versions(lab):
+    lab.write("lock", "")
+    making = f"date +%N > $part && echo making && flock {lab.folder}/lock true"
+    first = ShellTask("first", making, outputs={"part": temp("parts/$sample.$lane")})
+    one = ShellTask("one", "cp $part $one", inputs=["$part"], outputs={"one": "one/$sample.$lane"})
+    two = ShellTask("two", "cp $part $two", inputs=["$part"], outputs={"two": "two/$sample.$lane"})
+
+    def flow():
+        parts = first.map(read_rows("samples.csv"))
+        one.map(parts), two.map(parts)
+
+    lab.run(flow)
+    (lab.folder / "one/T1.2").unlink()
+    with (lab.folder / "lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        run = lab.submit(flow)
+        eventually(lambda: printed(run, "first[1]"), "the second making")
+        eventually(lambda: run.view().tasks[3].state is State.COMPLETED, "the other readers")
+        run.stop()
+        eventually(lambda: any(each.state is State.STOPPED for each in run.view().tasks), "the stop")
+    run.wait(PATIENCE_S)
+    again = run.retry()
+    assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
+    assert lab.read("one/T1.2") == lab.read("two/T1.2")
+    assert lab.run(flow) == {}

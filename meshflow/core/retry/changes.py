@@ -41,6 +41,7 @@ DOWNSTREAM = "depends on these"
 FORCED = "asked for"
 UNOBSERVED = "made by MeshFlow 0.1.0"
 INCOMPLETE = "ran without the results of others"
+REMADE = "temporary files were made again; with cache=True, its receipt decides"
 OTHER_NEEDS = "its instances need something else"
 OTHER_LIST = "its list has changed"
 

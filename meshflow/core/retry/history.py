@@ -62,8 +62,9 @@ class History(Numbering):
         """The mapped tasks whose instances follow those of their parents."""
         self.linked: dict[int, None] = {}
         """Those whose instances have links to them."""
-        self._outdated: list[int] = []
-        """The mapped tasks that were split again, for other rows than their first end has."""
+        self.remade: dict[int, None] = {}
+        """The tasks that were open again for temporary files. The run may have ended before all that follows from them
+        was."""
         self.limited: dict[int, None] = {}
         """The tasks that have selected their successors."""
         self.is_observed = spec.ingredients is not None
@@ -83,8 +84,8 @@ class History(Numbering):
             self._in_flight[entry.task] = None
         if isinstance(entry, Noted) and entry.text == dependencies.UNOBSERVED_NODE:
             self.is_observed = False
-        if isinstance(entry, ValuesLost) and entry.changed is not None:
-            self._outdated += [task for task in entry.tasks if task in self.instances]
+        if isinstance(entry, ValuesLost) and (entry.is_remade or entry.changed is not None):
+            self.remade.update(dict.fromkeys(entry.tasks))
         self._is_troubled |= isinstance(entry, StopAsked)
         if not isinstance(entry, TaskEnded):
             return
@@ -126,7 +127,6 @@ class History(Numbering):
 
     def incomplete(self) -> Iterator[int]:
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
-        yield from self._outdated
         for parent, child, _ in self.spec.edges if self._completed_late else ():
             follows = self.spec.tasks[parent].name in self.spec.tasks[child].follows
             follows = follows and (child in self.following or child in self.linked)

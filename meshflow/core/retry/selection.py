@@ -12,6 +12,7 @@ from meshflow.core.retry.changes import (
     FORCED,
     INCOMPLETE,
     OTHER_NEEDS,
+    REMADE,
     UNOBSERVED,
     Translation,
     align_fingerprints,
@@ -121,6 +122,8 @@ class Selection:
                     unknown.pop(dag.history.name(task), None)
             for task in dag.history.incomplete():
                 self.mark_rerun(dag, task, INCOMPLETE)
+            for task in dag.history.remade:
+                self.mark_rerun(dag, task, REMADE)
             for each in dag.history.attempts():
                 mapped, _ = dag.history.place(each.task)
                 is_renamed = dag.old_spec.tasks[mapped].name != dag.history.name(mapped)
@@ -241,7 +244,7 @@ class Selection:
     def reusing(self, dag: OldDag) -> Iterator[tuple[int, int | None]]:
         """The mapped tasks that are split again although their instances would get the same except for their rows, each
         with the task that its instances have followed."""
-        if not dag.history.instances or not dag.rerun:
+        if not dag.history.instances or not dag.rerun or dag.history.remade:
             return
         old, history = dag.old_spec, dag.history
         before, now = parents_of(old), parents_of(dag.spec)
