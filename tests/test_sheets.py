@@ -171,3 +171,7 @@ def test_missing_library_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "openpyxl", None)
     with pytest.raises(UsageError, match="needs the package openpyxl"):
         parse(data)
+
+
+def test_samples_are_commented_out_on_request() -> None:
+    assert parse_sheet(b"sample,lane\nA,1\n#B,3\n", "s.csv", comments=True) == [{"sample": "A", "lane": "1"}]

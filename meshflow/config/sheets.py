@@ -40,10 +40,12 @@ def parse_sheet(
     spellings: Collection[str] = (),
     sheet: str | None = None,
     encoding: str | None = None,
+    comments: bool = False,
 ) -> list[dict[str, str]]:
     """The rows of the file `name`, each as `{name of the column: text}`. "Sample ID" gives the name `sample_id`, unless
     one of `columns` or `spellings` differs from it only in case and spacing. All `columns` must be there. `sheet` is
-    the name of a worksheet, and `encoding` that of a text; None: it is found out.
+    the name of a worksheet, and `encoding` that of a text; None: it is found out. With `comments`, each row that
+    begins with # is one.
 
     Raises:
         UsageError: the file is no sheet, is ambiguous, or lacks a column.
@@ -65,7 +67,7 @@ def parse_sheet(
         if row.flaw:
             raise BadSheet(row.flaw)
     headings = _read_header(header, name, names)
-    body = _without_comments(body, header, name)
+    body = [row for row in body if not _is_comment(row)] if comments else _without_comments(body, header, name)
     is_sure = header is rows[0] or names.count(header) > 0
     for row in body:
         _check_row(row, header, name, is_sure=is_sure)
@@ -268,7 +270,7 @@ def _without_comments(body: list[Row], header: Row, name: str) -> list[Row]:
         if not is_remark:
             raise BadSheet(
                 f"{place_of(name, row.number, 0)}: {row.cells[0]!r} may be a value or begin a comment; "
-                "remove the row, or the #"
+                "remove the row, or the #, or give comments=True to leave out such rows"
             )
     return [row for row in body if not _is_comment(row)]
 

@@ -92,6 +92,7 @@ def read_rows(
     columns: Sequence[str] = (),
     sheet: str | None = None,
     encoding: str | None = None,
+    comments: bool = False,
     after: Handle[Any] | Sequence[Handle[Any]] | None = None,
     volume: Volume | None = None,
     allow_empty: bool = False,
@@ -107,6 +108,7 @@ def read_rows(
         columns: Those that the sheet must have, in the spelling that the rows are to have.
         sheet: The worksheet, if there are several.
         encoding: The code page of a text; None: it is found out.
+        comments: Whether each row that begins with # is left out. Otherwise one that looks like a sample is an error.
         after: Tasks that must end first, such as the step that writes the file.
         volume: None: that of the workflow.
         allow_empty: Whether it may have no rows. Otherwise the task fails.
@@ -122,7 +124,7 @@ def read_rows(
     if volume is None and wiring is not None and wiring.defaults.get("volume") is None:
         folder, text = os.path.split(os.path.abspath(os.path.expanduser(text)))
         volume = Volume("sheets", folder)
-    reading = {"columns": tuple(columns), "sheet": sheet, "encoding": encoding}
+    reading = {"columns": tuple(columns), "sheet": sheet, "encoding": encoding, "comments": comments}
     reader = SheetReader(name, reading, allow_empty, inputs=[text], volume=volume, **{**options, "cache": False})
     handle = reader(after=after)
     called = handle._wiring.task(handle.name)

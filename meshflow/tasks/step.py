@@ -47,7 +47,7 @@ from meshflow.tasks.step_rows import check_rows
 from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.variables import Variables
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, is_tree
+from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.output_files import declared_outputs, record_outputs, user_values, without_files
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
@@ -57,7 +57,14 @@ if TYPE_CHECKING:
 
 _NOT_FINGERPRINTED = (
     *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary", "_scratch"),
-    *("_earlier_written", "_earlier_read", "_earlier_logs", "_optional_inputs", "_is_behind_group"),
+    *(
+        "_earlier_written",
+        "_earlier_read",
+        "_earlier_logs",
+        "_earlier_temporary",
+        "_optional_inputs",
+        "_is_behind_group",
+    ),
 )
 
 _NOT_IN_RECEIPTS = (
@@ -534,7 +541,16 @@ class Step(CallableStep):
             storage=storage,
             optional=optional,
             scratch=self._scratch,
+            is_temporary=self._is_temporary,
         )
+
+    def _is_temporary(self, key: str) -> bool:
+        """For one of its inputs or outputs."""
+        if any(covers(name, key) for name in self._temporary_names):
+            return True
+        own = self._bound.files.outputs if self._bound and self._bound.files else ()
+        is_output = any(covers(name, key) for name in own)
+        return not is_output and any(Pattern(text).covers(key) for text in self._earlier_temporary)
 
     @contextmanager
     def _staged(

@@ -124,6 +124,8 @@ class CallableStep(Mappable):
     _volume: Volume | None = None
     _temporary: tuple[str, ...] = ()
     """Those of its outputs, as they are written, that are marked with `temp`."""
+    _earlier_temporary: tuple[str, ...] = ()
+    """Those of the steps whose temporary outputs it may read."""
     _call: StepCall | None = None
     _bound: BoundCall | None = None
     _workflow_values: Mapping[str, Any] = MappingProxyType({})

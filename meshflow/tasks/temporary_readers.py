@@ -6,6 +6,7 @@ Invariant: in case of doubt a step is a reader. This only delays a removal.
 import logging
 from collections.abc import Iterator
 from string import Template
+from typing import cast
 
 from meshflow.models.wiring import Handle, Wiring
 from meshflow.protocol.graph import AFTER_SLOT
@@ -24,8 +25,9 @@ def record_reader(wiring: Wiring, step: CallableStep) -> list[str]:
     """Note a step that has its edges. Returns the earlier steps whose temporary outputs it may read."""
     before = [name for name in wiring.before(step.name) if name in wiring.readers] if step._inputs else []
     makers = {maker for name in step._inputs for maker in _makers(wiring, step, name, before)} if before else set()
-    for maker in makers:
+    for maker in sorted(makers):
         wiring.readers[maker].append(step.name)
+        step._earlier_temporary += cast(CallableStep, wiring.task(maker))._temporary
     if step._temporary:
         wiring.finishers += [] if wiring.readers else [_add_removers]
         wiring.readers[step.name] = []

@@ -14,7 +14,7 @@ Invariants:
 import logging
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import chain
@@ -112,12 +112,14 @@ class Staging:
         storage: Storage | None = None,
         optional: Collection[str] = (),
         scratch: Sequence[str] = (),
+        is_temporary: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
         `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `leftovers` tells the
         files on the volume that input folders do not include. `storage` is `volume`, if it is open already.
-        `optional` are the outputs that need not be written, and `scratch` the patterns of needless files."""
-        self._optional, self._scratch = optional, scratch
+        `optional` are the outputs that need not be written, and `scratch` the patterns of needless files.
+        `is_temporary` tells whether an input or output will be removed."""
+        self._optional, self._scratch, self._is_temporary = optional, scratch, is_temporary
         self._published: set[str] = set()
         self._leftovers = leftovers
         self._copy_inputs = copy_inputs
@@ -603,11 +605,18 @@ class Staging:
     def _check_paths(self, folder: str, keys: Collection[str], pointing: Sequence[str]) -> None:
         """Refuse the outputs that lose their data with the folder. Warn of the others that are `pointing` into it."""
 
-        def stays(key: str) -> bool:
+        def stays(master: str, key: str) -> bool:
+            if self._is_temporary(key):
+                return key in keys and self._is_temporary(master)
             return key in keys or (not key.startswith(f"{OUTSIDE}/") and self.storage.exists(key))
 
         for key in keys:
-            lost = lost_paths.lost_sources(folder, key, stays)
+            lost = lost_paths.lost_sources(folder, key, partial(stays, key))
+            if removed := [each for each in lost if self._is_temporary(each)]:
+                raise UsageError(
+                    f"the output {key!r} of task {self._task!r} has its data in {format_keys(removed, 3)}, which "
+                    "temp() would remove; leave out this mark"
+                )
             if lost or (key in pointing and key.lower().endswith(".vrt")):
                 raise UsageError(
                     f"the output {key!r} of task {self._task!r} has its data in {format_keys(lost, 3) or 'files'} of "

@@ -246,3 +246,19 @@ def test_retry_of_a_run_that_ended_while_it_made_a_file_again_mixes_no_versions(
     assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
     assert lab.read("one/T1.2") == lab.read("two/T1.2")
     assert lab.run(flow) == {}
+
+
+def test_hdf5_output_that_leads_to_a_temporary_file_is_refused(lab):
+    h5py = pytest.importorskip("h5py")
+
+    @task(outputs=[temp("scan/part.h5")])
+    def reduce():
+        h5py.File("scan/part.h5", "w").close()
+
+    @task(inputs=["scan/part.h5"], outputs=["scan/master.h5"])
+    def stack(_):
+        with h5py.File("scan/master.h5", "w") as file:
+            file["data"] = h5py.ExternalLink("part.h5", "/")
+
+    lab.run(lambda: stack(reduce()), state=State.FAILED)
+    assert "has its data in scan/part.h5, which temp() would remove" in lab.last.reason
