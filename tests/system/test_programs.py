@@ -26,7 +26,7 @@ from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.client.async_run_handle import AsyncRunHandle
 from meshflow.session.calls.future import CallFuture
 from meshflow.protocol.records import State
-from meshflow.models.wiring import Handle
+from meshflow.tasks.table_handle import TableHandle
 
 
 def half(number: int) -> float:
@@ -47,8 +47,8 @@ def fit(number: int, *, scale: float = 1.0) -> float:
 
 @meshflow.workflow
 def fitting() -> None:
-    assert_type(fit(3), Handle[float])
-    assert_type(fit.map([1, 2], scale=2.0), Handle[list[float]])
+    assert_type(fit(3), TableHandle[float])
+    assert_type(fit.map([1, 2], scale=2.0), TableHandle[list[float]])
     fit.map([1, 2]).append(3)  # wrong
 
 

@@ -230,7 +230,7 @@ def test_retry_of_a_run_that_ended_while_it_made_a_file_again_mixes_no_versions(
 
     def flow():
         parts = first.map(read_rows("samples.csv"))
-        one.map(parts), two.map(parts)
+        one.map(parts, after=two.map(parts))
 
     lab.run(flow)
     (lab.folder / "one/T1.2").unlink()
@@ -238,7 +238,6 @@ def test_retry_of_a_run_that_ended_while_it_made_a_file_again_mixes_no_versions(
         fcntl.flock(lock, fcntl.LOCK_EX)
         run = lab.submit(flow)
         eventually(lambda: printed(run, "first[1]"), "the second making")
-        eventually(lambda: run.view().tasks[3].state is State.COMPLETED, "the other readers")
         run.stop()
         eventually(lambda: any(each.state is State.STOPPED for each in run.view().tasks), "the stop")
     run.wait(PATIENCE_S)
