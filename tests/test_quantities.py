@@ -86,7 +86,9 @@ def test_every_flag_for_a_duration_or_a_size_takes_units() -> None:
             if not isinstance(option, click.Option) or option.is_flag or option.opts[-1] in read_later:
                 continue
             words = f"{option.opts} {option.metavar} {option.type.name}"
-            if not re.search(r"(?i)time\b|timeout|second|size|\bage|delay|idle|memory|float|-old(?!-files)|quiet", words):
+            if not re.search(
+                r"(?i)time\b|timeout|second|size|\bage|delay|idle|memory|float|-old(?!-files)|quiet", words
+            ):
                 continue
             assert isinstance(option.type, Quantity) or option.callback, f"{typed} {option.opts}"
             context, is_size = click.Context(command), "size" in words.lower()
