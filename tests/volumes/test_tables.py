@@ -81,6 +81,20 @@ def test_damaged_lane_stops_only_its_patient_and_retry_does_the_rest(lab):
     assert ran(again) == {"align": 1, "merge": 1, "call": 2, "table": 1}
 
 
+def test_retry_picks_again_from_results_among_which_one_was_missing(lab):
+    def flow():
+        lanes = align.options(skip_failed=True).map(read_rows("samples.csv"))
+        merge.map(judged.map(lanes).where(is_good=True).group("sample"))
+
+    lab.write("raw/T2.1", "BAD")
+    lab.run(flow, state=State.FAILED)
+    assert lab.files("merged") == ["N1", "T1"]
+    lab.write("raw/T2.1", "good")
+    again = lab.last.retry()
+    assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
+    assert lab.files("merged") == ["N1", "T1", "T2"]
+
+
 def test_skip_failed_merges_no_half_sample(lab):
     def flow():
         merge.map(align.options(skip_failed=True).map(read_rows("samples.csv")).group("sample"))

@@ -62,6 +62,8 @@ class History(Numbering):
         """The mapped tasks whose instances follow those of their parents."""
         self.linked: dict[int, None] = {}
         """Those whose instances have links to them."""
+        self._awaiting: dict[int, None] = {}
+        """Those that had to wait for the results of all rows, so they know nothing of a row that has failed."""
         self.remade: dict[int, None] = {}
         """The tasks that were open again for temporary files. The run may have ended before all that follows from them
         was."""
@@ -91,6 +93,8 @@ class History(Numbering):
             return
         if not entry.retry:
             self._note_outcome(entry)
+        elif entry.links is not None:
+            self._awaiting[entry.task] = None
         self._in_flight.pop(entry.task, None)
         if entry.limit is not None:
             self.limited[entry.task] = None
@@ -129,7 +133,7 @@ class History(Numbering):
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
         for parent, child, _ in self.spec.edges if self._completed_late else ():
             follows = self.spec.tasks[parent].name in self.spec.tasks[child].follows
-            follows = follows and (child in self.following or child in self.linked)
+            follows = follows and (child in self.following or child in self.linked) and child not in self._awaiting
             if parent in self._missing and child in self._completed_late and not follows:
                 yield child
 
