@@ -161,7 +161,7 @@ class Dag:
         for indices, task, fingerprint in zip(rows, tasks, found, strict=True):
             options, index = task.job_options, indices[0]
             _check_always(task, names[index])
-            task._warn_of_mistakes()
+            task._check_for_mistakes()
             is_result = task.returns_result and (index not in used or names[index] == result)
             shape = TaskSpec(
                 name="",

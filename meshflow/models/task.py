@@ -436,8 +436,8 @@ class BaseTask:
         """Whether its programs run under `strace`, in a dag with this `DagSpec.forced`."""
         return TRACE in forced if self._trace is None else self._trace.value
 
-    def _warn_of_mistakes(self) -> None:
-        """Log what its author has probably not meant. It is called when the task is packed."""
+    def _check_for_mistakes(self) -> None:
+        """Refuse what cannot work, and log what is probably not meant. It is called when the task is packed."""
 
     def _command_reach(self) -> Reach | None:
         """For a task that only runs programs: what gets to these. None: it runs Python of the user."""

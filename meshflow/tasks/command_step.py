@@ -105,8 +105,8 @@ class CommandStep(Step, ABC):
         else:
             vars(self).pop("_shell", None)
 
-    def _warn_of_mistakes(self) -> None:
-        super()._warn_of_mistakes()
+    def _check_for_mistakes(self) -> None:
+        super()._check_for_mistakes()
         sources = tuple(self._sources)
         if any(span.end == len(text) for text in sources if "<<" in text for span in outline(text).documents):
             _log.warning("a here-document of task %r has no end; its last line must not be indented", self.name)

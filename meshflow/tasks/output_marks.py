@@ -1,4 +1,4 @@
-"""`temp` and `optional`: what the name of an output says about its file. A step keeps them apart from its names."""
+"""`temp` and `optional`: what the name of an input or output says about its file. A step keeps them apart."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

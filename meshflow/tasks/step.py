@@ -412,7 +412,7 @@ class Step(CallableStep):
         self._outputs.check(self.name, {*names, *self._vars, *self._inputs.labels})
         self._check_volume()
 
-    def _warn_of_mistakes(self) -> None:
+    def _check_for_mistakes(self) -> None:
         if self._temporary and self._call is None:
             raise UsageError(f"task {self.name!r} has a temp() output, so it must be called in a @workflow function")
 

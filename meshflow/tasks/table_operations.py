@@ -9,6 +9,7 @@ number for a number.
 
 import logging
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -37,7 +38,7 @@ class BadKeys(UsageError):
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class Operation(ABC):
     """`keys` are the names of the values by which it picks."""
 
     keys: tuple[str, ...]
@@ -48,16 +49,16 @@ class Operation:
         """Whether some rows may be in no pick."""
         return False
 
+    @abstractmethod
     def picks(self, tables: Sequence[Table]) -> list[Pick]:
         """Raises:
         UsageError: keys are missing or do not match, or there would be too many rows.
         RowsUnknown: a key is `Late`.
         """
-        raise NotImplementedError
 
+    @abstractmethod
     def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
         """The new row from the rows of one pick."""
-        raise NotImplementedError
 
     def rows(self, tables: Sequence[Table], picks: Sequence[Pick]) -> list[dict[str, Any]]:
         """The new rows."""

@@ -179,7 +179,7 @@ def test_a_failure_shows_the_command_without_secrets(run: Run, data: MultiTaskDa
 
 
 def test_here_document_without_an_end_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    ShellTask("whole", "cat <<EOF\na\nEOF", strict=True)._warn_of_mistakes()
+    ShellTask("whole", "cat <<EOF\na\nEOF", strict=True)._check_for_mistakes()
     assert not caplog.text
-    ShellTask("indented", "cat <<EOF\n  a\n  EOF\n  echo b", strict=True)._warn_of_mistakes()
+    ShellTask("indented", "cat <<EOF\n  a\n  EOF\n  echo b", strict=True)._check_for_mistakes()
     assert "a here-document of task 'indented' has no end" in caplog.text

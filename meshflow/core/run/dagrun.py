@@ -22,8 +22,8 @@ Invariants:
 9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows.
 10. A failure that the run goes on with (`failures.py`) *blocks* the tasks behind it: they are stopped without an
     attempt. Of a map with `skip_failed`, and of the maps that follow it, successors get the other instances' results.
-11. A task with `always` is never skipped or blocked. After a stop, unless it is a cancellation, it starts when all
-    other tasks have ended.
+11. No failure or choice of a parent skips or blocks a task with `always`; rows that `--only` leaves out do, unless it
+    only cleans up. After a stop, unless it is a cancellation, it starts when all other tasks have ended.
 12. The rows of a mapped task may have *links* to any instances of its parents, which are then the parents of its own.
 13. If a step makes its temporary outputs again (`temporaries.py`), the tasks behind it may be open again. So they and
     their parents keep their values and rows.
@@ -455,7 +455,8 @@ class DagRun(TaskGraph):
         return missing.is_provisional(task)
 
     def _is_wanted(self, task: int) -> bool:
-        """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task."""
+        """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task, or may
+        get it again (invariant 13)."""
         mapped = self._mapped.get(task, task)
         return bool(self._pending_children[task] or self._pending_children[mapped]) or mapped in self._retained
 

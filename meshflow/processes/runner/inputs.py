@@ -37,8 +37,8 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
         return load_data(content_of(job.initial, files))
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
     for each in given:
-        is_left_out = each.count and not (each.value.inline or each.value.blob)
-        data = empty_map_result() if is_left_out else load_data(content_of(each.value, files))
+        is_omitted = each.count and not (each.value.inline or each.value.blob)
+        data = empty_map_result() if is_omitted else load_data(content_of(each.value, files))
         if each.is_item:
             append_instance_result(items := inputs[-1][2], data)
             if OUTPUTS_KEY in data:
