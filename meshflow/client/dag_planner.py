@@ -218,7 +218,7 @@ class DagPlanner:
             self._lacks[number] = partial(lacking, task, data, self.judge.document)
         if isinstance(task, Step) and task.has_files and not is_builtin:
             self._findings[number], verdict = self.judge.judge(number, task, data, bundle, is_wanted=is_wanted)
-            if verdict.result is None:
+            if verdict.result is None or (verdict.absent and not is_wanted and self._fold.is_last(number)):
                 return None if is_wanted else replace(end, state=State.SKIPPED)
             result, limit = task.result_with(data, verdict.result.values, verdict.result.outputs), verdict.result.limit
             if verdict.absent:

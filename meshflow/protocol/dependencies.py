@@ -41,6 +41,8 @@ TRACE = "/trace"
 
 PROBE, REMAKE = "/probe", "/remake"
 """Among the same in one job: its task must not run (`core/owner/probes.py`); it must, for its temporary outputs."""
+LAST = "/last"
+"""Also there, with `--only`: nothing follows its task, so a result without its temporary outputs is of no use."""
 
 DIGITS = 24
 

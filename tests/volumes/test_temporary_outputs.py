@@ -149,6 +149,14 @@ def test_until_makes_and_leaves_the_files_of_its_step(lab):
     assert (len(lab.files("lanes")), lab.files("trimmed")) == (5, [])
 
 
+def test_until_with_only_makes_no_files_of_other_rows(lab):
+    lab.run(chain)
+    part = {"until": "align", "only": "sample=N1"}
+    assert lab.plan(chain, **part) == {"run": {"trim": 1, "align": 1}, "left_out": {"align": 4}}
+    assert lab.run(chain, **part) == {"trim": 1, "align": 1}
+    assert (lab.files("lanes"), lab.files("trimmed")) == (["N1.1"], [])
+
+
 def test_step_that_is_left_out_needs_no_files(lab):
     lab.run(chain)
     (lab.folder / "merged/T1").unlink()

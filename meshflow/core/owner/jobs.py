@@ -12,8 +12,8 @@ from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.dependencies import PROBE, REMAKE
-from meshflow.protocol.graph import Names
+from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
+from meshflow.protocol.graph import ONLY, Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
 
@@ -111,6 +111,8 @@ class JobFactory:
         run = self._run
         spec = run.tasks.shapes[task]
         own = (PROBE,) * self._probes.is_due(task) + (REMAKE,) * (task in run.temporaries.remade)
+        if spec.has_files and any(word.startswith(ONLY) for word in run.spec.forced) and run.is_last(task):
+            own += (LAST,)
         return {
             "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             "name": run.tasks.names[task],

@@ -64,7 +64,7 @@ from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol.dependencies import PROBE, REMAKE
+from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -513,7 +513,8 @@ def _answer_for(
         entry = _entry_for(client, job, task, bundle, defined_as, data)
         if not is_wanted or not (name in forced or defined_as in forced or REMAKE in forced):
             kept = cache_client.with_versions(entry.find(data), job)
-    if kept is not None:
+    is_useless = not is_wanted and LAST in forced and kept and kept.temporary and kept.temporary.absent
+    if kept is not None and not is_useless:
         return _with_temporary(kept, task, job), entry
     if not is_wanted:
         return Outcome(State.SKIPPED, "", b"", None), entry
