@@ -75,6 +75,7 @@ def _spared(submission: "Submission", part: Part) -> set[str]:
     }
     if not cached and not part.only:
         return set()
-    tasks = [(each.task.partition("[")[0], each.prospect) for each in plan(submission, part=part).tasks]
+    planned = plan(submission, part=part, warn=lambda *_: None)  # The submission warns.
+    tasks = [(each.task.partition("[")[0], each.prospect) for each in planned.tasks]
     spared = {name for name, prospect in tasks if prospect is Prospect.LEFT_OUT or name in cached}
     return spared - {name for name, prospect in tasks if prospect is Prospect.RUN}

@@ -2,7 +2,7 @@
 
 import logging
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
 from typing import Any
 
@@ -55,7 +55,13 @@ def adopt(workflow: Reference, arguments: Mapping[str, Any] | None = None, *, co
 
 
 def plan(
-    submission: Submission, *, adopts: bool = False, is_dry: bool = True, remake: bool = False, part: Part = _WHOLE
+    submission: Submission,
+    *,
+    adopts: bool = False,
+    is_dry: bool = True,
+    remake: bool = False,
+    part: Part = _WHOLE,
+    warn: Callable[..., None] = _log.warning,
 ) -> RunPlan:
     """The plan of a packed workflow. With both flags, it says what would be adopted. `remake`: as in `Client.submit`.
 
@@ -65,7 +71,7 @@ def plan(
     if submission.has_parts:
         raise UsageError("a flow of flows packs its flows only when it runs; use --dry-run or --adopt on each of them")
     if part.only:
-        part = completed_part(submission, part)
+        part = completed_part(submission, part, warn)
     tasks: list[PlannedTask] = []
     other_versions: list[str] = []
     with _planners(restricted(submission, part), Mode(adopts, is_dry, remake)) as planners:
@@ -75,7 +81,7 @@ def plan(
     return RunPlan(submission.spec.name, tuple(tasks), (VERSIONS.sentence(other_versions),) if other_versions else ())
 
 
-def completed_part(submission: Submission, part: Part) -> Part:
+def completed_part(submission: Submission, part: Part, warn: Callable[..., None] = _log.warning) -> Part:
     """The part with the rows that those of `only` are joined with. If it names a value that only a task can make,
     there is a warning.
 
@@ -100,11 +106,11 @@ def completed_part(submission: Submission, part: Part) -> Part:
         problem += f"; they have {format_keys(names)}" if names and not known else ""
         if all(is_whole for _, is_whole in found):
             raise UsageError(f"--only: {problem}")
-        _log.warning("--only: %s; this is right only if a task makes such a row", problem)
+        warn("--only: %s; this is right only if a task makes such a row", problem)
     wanted = wanted_values(ONLY + each for each in part.only)
     more = [f"{name}={each}" for name, texts in wanted.items() for each in sorted(values_of(partners, name) - texts)]
     if more:
-        _log.warning("--only also takes %s, with which its rows are joined", format_keys(more))
+        warn("--only also takes %s, with which its rows are joined", format_keys(more))
     return part._replace(only=(*part.only, *more))
 
 

@@ -22,3 +22,15 @@ def test_a_shared_library_is_no_relative_path(reason: str, has_note: bool, chose
     failed = Outcome(State.FAILED, reason, b"", None)
     outcome = FolderCheck("/node").apply(failed, str(tmp_path / chosen), RunId("run"), lambda _: None)
     assert ("relative paths" in outcome.reason) == has_note
+
+
+def test_files_in_the_command_of_a_step_are_not_what_it_has_missed(tmp_path: Path) -> None:
+    (tmp_path / "reads.gz").touch()
+
+    def has_note(reason: str) -> bool:
+        check = FolderCheck("/node")
+        check._folder_of = lambda *_: str(tmp_path)
+        return "relative paths" in check.apply(Outcome(State.FAILED, reason, b"", None), "", RunId("run"), id).reason
+
+    assert has_note("task 'test' failed with exit code 1: reads.gz does not exist")
+    assert not has_note("task 'test' failed with exit code 1 (command: gzip -t reads.gz)")
