@@ -208,6 +208,8 @@ class Wiring:
         """Those of its steps."""
         self.arguments: Mapping[str, Any] = {}
         """Those of the inner workflow functions that are running now. The run has those of the outermost one."""
+        self.chosen: Mapping[str, str | int | float] = {}
+        """Those texts and numbers among the arguments of the outermost one that are not its defaults."""
         self.writers: dict[object, str] = {}
         """The last step with each output (`step_writers.py`)."""
         self.rivals: set[str] = set()

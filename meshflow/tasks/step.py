@@ -64,6 +64,7 @@ _NOT_FINGERPRINTED = (
         "_earlier_temporary",
         "_optional_inputs",
         "_is_behind_group",
+        "_chosen",
     ),
 )
 

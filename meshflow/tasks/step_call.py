@@ -15,7 +15,9 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from meshflow.core.run.notes import OVERRIDDEN
 from meshflow.errors import StopTask, UsageError
+from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
@@ -130,6 +132,8 @@ class CallableStep(Mappable):
     _bound: BoundCall | None = None
     _workflow_values: Mapping[str, Any] = MappingProxyType({})
     """What it uses of the arguments of the inner workflow functions in which it was called."""
+    _chosen: Mapping[str, Any] = MappingProxyType({})
+    """What it names of `Wiring.chosen`."""
 
     @property
     def result_names(self) -> tuple[str, ...]:
@@ -222,6 +226,8 @@ class CallableStep(Mappable):
         for name in self._call.awaited:
             if name not in found and name not in values:
                 raise result_argument(self.name, name)
+        for name in self._chosen.keys() & found.keys():
+            _note_override(self.name, name, found[name], self._chosen[name])
         if self._workflow_values:
             found = {**self._workflow_values, **found}
         self._bound = BoundCall(arguments, keywords, rows, carried)
@@ -291,6 +297,13 @@ def _warn_of_pairing(task: str, rows: Rows, paths: Collection[str]) -> None:
                 *(task, name, first, second),
             )
             return
+
+
+def _note_override(task: str, name: str, value: object, argument: object) -> None:
+    from meshflow.tasks.table_operations import means  # Few steps need it.
+
+    if not all(means(str(each), argument) for each in (value if type(value) is list else [value])):
+        task_notes.pending[OVERRIDDEN.note(f"${name} of task {task.partition('[')[0]!r}")] = None
 
 
 def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[TaskData]:

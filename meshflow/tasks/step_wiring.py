@@ -56,6 +56,9 @@ def add_step(
     step._check_volume()
     picks = _picks(wiring, step)
     awaited = _take_workflow_values(wiring, step) if wiring.arguments else ()
+    chosen = {name: value for name, value in wiring.chosen.items() if name in (step.value_names or ())}
+    if chosen and step._arguments:
+        step._chosen = chosen
     handle = wiring.order(wiring.add(step, step._parents), after)
     record_writer(wiring, step)
     if wiring.groups and not wiring.groups.isdisjoint(_origins(wiring, [*step._parents])):

@@ -258,10 +258,10 @@ class Where(Operation):
     def _fitting(self, table: Table, name: str, wanted: Sequence[Any]) -> list[bool]:
         values = [self._value(row, name) for row in table]
         texts = {*map(str, values)}
-        matches = [{text for text in texts if _means(text, each)} for each in wanted]
+        matches = [{text for text in texts if means(text, each)} for each in wanted]
         fitting = set().union(*matches)
         for text in sorted(texts - fitting):
-            if any(_means(text.strip().replace(",", ".").casefold(), _folded(each)) for each in wanted):
+            if any(means(text.strip().replace(",", ".").casefold(), _folded(each)) for each in wanted):
                 raise BadKeys(f"a row has {name}={text!r}, which where({name}=...) has in another spelling; use one")
         unused = [each for each, own in zip(wanted, matches, strict=True) if not own]
         if unused and fitting and not self.allows_empty:
@@ -273,7 +273,7 @@ class Where(Operation):
         return dict(parts[0][0])
 
 
-def _means(text: str, wanted: object) -> bool:
+def means(text: str, wanted: object) -> bool:
     """Whether a value with this text is the wanted one. A number, True or False may be written in any way."""
     if isinstance(wanted, bool):
         return text.casefold() == str(wanted).casefold()

@@ -1,5 +1,8 @@
 """Rows as tables on a mesh: `read_rows`, `group`, `join`, `cross` and `where`; and parts of such a workflow."""
 
+import subprocess
+import sys
+
 import pytest
 
 import meshflow
@@ -304,3 +307,36 @@ def test_row_that_is_in_the_sheet_twice_gets_a_note(lab):
 def test_only_takes_the_partner_of_a_sample_too(lab, caplog):
     assert lab.run(somatic, only="sample=T2") == {"align": 2, "merge": 2, "call": 2}
     assert "--only also takes sample=N2" in caplog.text
+
+
+def test_column_that_replaces_a_given_argument_gets_a_note(lab):
+    show = ShellTask("show", "echo $kind $lane > $out", outputs={"out": "out/$sample.$lane"})
+
+    def flow(kind: str = "any", lane: float = 2):
+        show.map(read_rows("samples.csv").where(lane=lane))
+
+    lab.run(flow, {"lane": 1})
+    assert lab.last.view().notes == ""
+    assert lab.run(flow, {"lane": 1, "kind": "normal"}) == {}
+    assert "in place of arguments of the workflow: $kind of task 'show'" in lab.last.view().notes
+
+
+def test_where_refuses_a_function(lab):
+    with pytest.raises(UsageError, match="for other conditions, write a task"):
+        lab.submit(lambda: read_rows("samples.csv").where(lambda row: row["lane"] == "1"))
+
+
+def test_run_warns_once_of_partners_when_it_looks_for_steps_that_need_nothing(lab):
+    lab.write(
+        "wide.py",
+        "from meshflow import *\n"
+        f"@workflow(volume=Volume('lab', {str(lab.folder)!r}))\n"
+        "def wide():\n"
+        "    rows = ShellTask('align', 'true').map(read_rows('samples.csv'))\n"
+        "    pairs = rows.where(kind='tumour').join(rows.where(kind='normal'), on='patient')\n"
+        "    ShellTask('call', 'true').map(pairs)\n"
+        "    ShellTask('huge', 'true', memory='900 TB').map([{'sample': 'T1'}])\n",
+    )
+    command = [sys.executable, "-m", "meshflow", "run", str(lab.folder / "wide.py"), "--only", "sample=T2"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert ended.stderr.count("--only also takes sample=N2") == 1, ended.stderr

@@ -47,6 +47,10 @@ MISSING_VALUE = Topic(
 REPEATED = Topic(
     "a value has reached a command once for each row of its group, from ", "to get it once, make it a key of group()"
 )
+OVERRIDDEN = Topic(
+    "values of rows were used in place of arguments of the workflow: ",
+    "to use the argument, give it to the step as a keyword argument",
+)
 TWICE = Topic("sheets have the same row twice: ", "unless this is meant, remove one, or its files count twice", True)
 PARTIAL = Topic("--only has left out tasks of ", "their outputs may be missing or outdated until a whole run")
 DROPPED = Topic(
@@ -75,7 +79,8 @@ EDITED = Topic(
 OLD_VERSIONS = Topic("replaced files take room in ", "meshflow gc --old-files FOLDER removes them", True)
 
 _OF_FILES = (DROPPED, CHANGED_INPUTS, LOST_PATHS, UNWRITTEN, EDITED, OLD_VERSIONS)
-_TOPICS = (PARTIAL, REPEATED, TWICE, ONE_ARGUMENT, MISSING_VALUE, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
+_OF_VALUES = (REPEATED, OVERRIDDEN, TWICE, ONE_ARGUMENT, MISSING_VALUE)
+_TOPICS = (PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 _STARTS_BY_STEP = tuple(topic.note("") for topic in _TOPICS if topic.is_by_step)
 
