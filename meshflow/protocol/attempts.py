@@ -6,6 +6,9 @@ from typing import NamedTuple
 from meshflow.ids import RunId
 from meshflow.protocol.structs import tagged
 
+CONFIRM = "confirm"
+"""The signal of an attempt that is about to replace a file. It is answered only while the attempt is current."""
+
 
 @tagged(43)
 class Attempt(NamedTuple):

@@ -46,6 +46,7 @@ from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.step_rows import check_rows
 from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.variables import Variables
+from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.output_files import declared_outputs, record_outputs, user_values, without_files
@@ -574,6 +575,8 @@ class Step(CallableStep):
             else:
                 with writing_log(self.name, self._volume, folder, files.log) as log:
                     yield folder, log
+            if self._temporary:  # Nobody would remove them again.
+                fence.wait()
         self.staged_bytes = {
             name: sum(staging.sizes[str(each)] for each in own)
             for name, own in {**files.by_input, **files.by_output}.items()

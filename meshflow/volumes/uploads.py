@@ -4,6 +4,7 @@ Invariants:
 1. A file becomes visible under its key only when it is complete: it is written below `.meshflow/new/`, and then moved.
 2. If a visible file is replaced, the old version stays on the volume, below `.meshflow/old/`, under its checksum. So a
    `FileRef` finds its version, whoever has written to its key since: a repeated attempt, or another run.
+3. An outdated attempt replaces nothing (`fence.py`).
 
 If two processes replace a file at exactly the same time, one version may be lost. The checksum of a `FileRef` then
 shows this.
@@ -25,6 +26,7 @@ from meshflow.system import linux
 from meshflow.volumes.checksums import FileState, stamp_of
 from meshflow.volumes.connection import MODE, StrPath
 from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import FileStates, size_and_checksum
 from meshflow.volumes.filesystems import put_file
@@ -196,6 +198,7 @@ class Uploads(FileStates):
     def _put_in_place(self, draft: Draft) -> None:
         ref, path = draft.ref, self._path(draft.ref.key)
         if self._may_exist(path) and (sha256 := self.checksum(ref.key)) is not None:
+            fence.wait()
             self._archive(path, sha256)
         else:
             self._make_folder(path)

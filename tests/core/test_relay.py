@@ -8,7 +8,7 @@ import pytest
 from meshflow.core.owner.relay import Relay
 from meshflow.ids import NodeId
 from meshflow.protocol.asks import OwnerLookup
-from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.attempts import CONFIRM, Attempt
 from meshflow.protocol.effects import Ask, Effect, Send
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.keys import call_key, own_key, start_key
@@ -74,6 +74,19 @@ def test_a_flush_is_answered_when_the_timings_are_written() -> None:
     written = relayed.write()
     assert any(isinstance(request, SetFields) for request in written.requests)
     assert written.released == [Send(ANN, answer(attempt(0), {}))]
+
+
+def test_only_the_current_attempt_is_confirmed_and_only_after_an_append() -> None:
+    relayed = Relayed()
+    (first,) = relayed.hand_out(0)
+    relayed.owner.node_gone(ANN)
+    assert relayed.ask(CONFIRM, first) == relayed.write().released == []
+    (second,) = relayed.hand_out(0)
+    assert relayed.ask(CONFIRM, first) == relayed.write().released == []
+    position = relayed.log.next_seq
+    assert relayed.ask(CONFIRM, second) == []
+    assert relayed.write().released == [Send(ANN, answer(second, {}))]
+    assert relayed.log.next_seq == position + 1
 
 
 def test_an_unknown_signal_is_refused() -> None:

@@ -17,6 +17,7 @@ from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
 from meshflow.ids import NodeId, dag_run_name
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
+from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import attempt_key, caller_of, own_key, task_of
 from meshflow.protocol.limits import BEGIN
@@ -79,6 +80,10 @@ class Relay:
             if self.dag.limits and task is not None and isinstance(settle_s, float):
                 self.dag.limits.begin(task, now + max(0.0, settle_s))
             return [Send(sender, SignalAnswer(signal.key, {}))]
+        if signal.action == CONFIRM:
+            if self._is_current(signal.key):  # This owner may be outdated too, which the log shows.
+                self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))], checks_ownership=True)
+            return []
         if signal.action == "flush":
             self.dag.write_provenance(None)
             self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))])
@@ -93,6 +98,11 @@ class Relay:
         if signal.action == "join_dags" and signal.arguments.get("names") is None:
             self._joining[signal.key] = caller_of(signal.key)
         return []
+
+    def _is_current(self, key: str) -> bool:
+        """Whether the current attempt of a task has sent the signal with this key."""
+        task, active = task_of(key), self.dag.active
+        return task is not None and task in active and attempt_key(active.get(task)[0]) == caller_of(key)
 
     def answered(self, answer: SignalAnswer) -> list[Effect]:
         """The workflow run has answered."""

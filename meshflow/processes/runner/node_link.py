@@ -49,8 +49,9 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.ipc.pack_results import ResultBuffer
 from meshflow.processes.runner import code_folder
 from meshflow.protocol import dependencies, wire
+from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
-from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
@@ -61,6 +62,7 @@ from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import Progress
 from meshflow.values import handover
+from meshflow.volumes.fence import fence
 
 _MAX_FRAME_BYTES = 2**32 - 1
 """The limit of msgpack. The node creates the frames, and has already checked its own limits."""
@@ -118,6 +120,7 @@ class NodeLink:
         )
         manager_proxies.runs_tasks = True
         run_data.fetch_for_task = self._fetch_data
+        fence.confirm = self._confirm
         while True:
             if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
                 files.clear()
@@ -126,6 +129,7 @@ class NodeLink:
                 return
             frame = unpack_job(packet[1])
             self.begin(frame.number)
+            fence.run = frame.job.attempt.run if isinstance(frame.job, DagJob) else None
             yield frame, _memory_files(frame, packet[2]) if packet[2] else {}
 
     def has_task(self) -> bool:
@@ -235,6 +239,11 @@ class NodeLink:
             peer = handover.accept(listener)
         received = None if peer is None else handover.receive(peer)
         return None if received is None else received[1]
+
+    def _confirm(self) -> None:
+        """Wait for the answer to `CONFIRM`. The refusal of an older owner counts too, and a fork cannot ask."""
+        if os.getpid() == self._pid and self._number:
+            self.ask(self._number, SignalRequest, CONFIRM, wire.encode_value({}), None)
 
     def result_file(self, job: SingleJob, size_bytes: int) -> MemoryFile | None:
         """A file for the running task's huge result that the store takes without a copy; None: there is none. A task
