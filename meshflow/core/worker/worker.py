@@ -286,7 +286,7 @@ class Worker:
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
         own_s = report.ended_at - report.started_at
-        is_short_step = report.files and own_s < self.settings.stale_s  # Behind longer ones, jobs would become stale.
+        is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
             return
         if held.is_cancelled and report.state is State.FAILED:

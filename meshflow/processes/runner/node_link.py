@@ -410,6 +410,11 @@ class TaskClient:
         self._has_written = False
         self.has_signalled = False
         """Whether the task has sent a request to its run. The following tasks may depend on that."""
+        self._fields: dict[str, Answer] | None = None
+
+    def read_once(self) -> None:
+        """The task does not write to the data store, and may see each of its keys as it was at the first look."""
+        self._fields = {}
 
     def send(self, request: Request) -> Response:
         """Send a request to the run; see `meshflow.models.signal`."""
@@ -472,8 +477,11 @@ class TaskClient:
     def perform(self, request: StoreRequest) -> Answer:
         """As `ask`, for a request of the task, which becomes a dependency."""
         if isinstance(request, GetField) and request.section == "data":
-            observer.add(dependencies.get_dependency(request.key, found := self.ask(request)))
-            return found
+            fields = {} if self._fields is None else self._fields
+            if request.key not in fields:
+                fields[request.key] = self.ask(request)
+            observer.add(dependencies.get_dependency(request.key, fields[request.key]))
+            return fields[request.key]
         self._has_written = self._has_written or not isinstance(request, PutBlob)
         answer: Answer = True  # A request without an answer may have been performed.
         try:

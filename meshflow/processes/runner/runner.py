@@ -435,6 +435,8 @@ class TaskRunner:
         client, data = TaskClient(self._link, number), input_of(job, name, files)
         if isinstance(task, CallableStep):
             data = task.bind_inputs(data)
+        if isinstance(task, Step) and task.is_reusable:
+            client.read_once()
         answer, entry = _answer_for(client, job, task, self._bundles[job.payload], name, data)
         if answer is not None:
             observer.end()

@@ -2,7 +2,7 @@
 
 Nothing here blocks. The process may have several jobs in advance, so that short ones follow each other without further
 communication. Jobs that have not started can be taken back. While there are such jobs, messages of the process may wait
-for `_GATHER_S`, so that the node wakes up once for many short tasks.
+for `_GATHER_S`, so that the node wakes up once for many short tasks. They do not if its tasks send requests.
 
 Invariants:
 1. Jobs are executed in the order in which they were sent. The *head* is the running one, as far as the node knows.
@@ -26,7 +26,9 @@ from meshflow.processes.ipc.frames import (
     Frame,
     FrameReader,
     RunTask,
+    SignalRequest,
     StopRequest,
+    StoreCall,
     TaskEnded,
     locate_files,
     pack,
@@ -50,8 +52,8 @@ _GATHER_S = 0.012
 """Messages of a process with further jobs may wait for this time, in seconds, because waking up takes a node more time
 than processing the end of a task."""
 
-_GATHER_MOST_S = 0.048
-"""The maximum of this time, for a process that makes little progress because others use the CPU."""
+_GATHER_MOST_S = 0.096
+"""The maximum of this time, for a process with many jobs, or one that makes little progress."""
 
 _GATHER_BYTES = 1024
 """If a process has sent less than this, in bytes, the pause before the next read is doubled."""
@@ -62,6 +64,9 @@ _GATHER_MANY = 6
 _GATHER_COUNT = 2
 """Messages wait only if there are at least this number of jobs behind the head. With fewer, the process may run out of
 work."""
+
+_ASKING_S = 1.0
+"""No messages wait for this time after a request, because the next tasks will wait for answers too."""
 
 _SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE
 
@@ -152,6 +157,7 @@ class TaskProcess:
         self._is_peer_closed = False
         self._gather_timer: asyncio.TimerHandle | None = None
         self._gather_s = _GATHER_S
+        self._asks_until = 0.0
         self._reader = FrameReader(_MAX_FRAME_BYTES)
         with ExitStack() as opened:
             self._jobs = JobQueue()
@@ -386,7 +392,7 @@ class TaskProcess:
         head, count = self.head, len(self.assignments)
         is_little = self._read_once() < _GATHER_BYTES or len(self.assignments) > max(_GATHER_MANY, count // 3)
         self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if is_little else _GATHER_S
-        is_next = self.head is not head  # Otherwise its task may have sent a request, and may send more.
+        is_next = self.head is not head and self._loop.time() >= self._asks_until
         may_wait = self._gather_timer is None and self._is_connected and not self._is_peer_closed
         return is_next and may_wait and len(self.assignments) > _GATHER_COUNT
 
@@ -405,6 +411,8 @@ class TaskProcess:
             return 0
         try:
             for frame in self._reader.feed(data):
+                if isinstance(frame, SignalRequest | StoreCall):
+                    self._asks_until = self._loop.time() + _ASKING_S
                 self._events.received(self, frame)
         except PeerError as problem:
             with suppress(PeerError):

@@ -17,7 +17,7 @@ from meshflow.system import packet_queue
 from meshflow.system.packet_queue import JobQueue
 from meshflow.tasks.bash_task import BashTask
 from meshflow.tasks.python_task import PythonTask
-from tests.processes.queueing import held, let_go, pids_of, stop, tell
+from tests.processes.queueing import held, hold, let_go, pids_of, stop, tell
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 # Tasks are called with data, store, signal and context.
@@ -156,6 +156,21 @@ def test_signals_are_delivered_immediately_while_jobs_are_queued(
         let_go(single, single.signals.pop())
 
     assert single.end(attempt).state is State.COMPLETED
+
+
+def test_tasks_that_each_ask_once_do_not_wait_to_be_heard(
+    single: SupervisorBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As the steps that use an argument of their run."""
+    monkeypatch.setattr(task_process, "_GATHER_S", 3600.0)
+    monkeypatch.setattr(task_process, "_GATHER_MOST_S", 3600.0)
+
+    attempts = [single.start(hold) for _ in range(8)]
+    for _ in attempts:
+        single.until(lambda: single.signals)
+        let_go(single, single.signals.pop())
+
+    assert [single.end(each).state for each in attempts] == [State.COMPLETED] * 8
 
 
 # --- recall ---
