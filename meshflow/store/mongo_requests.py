@@ -80,6 +80,9 @@ from meshflow.store.rules import (
 )
 from meshflow.store.values import Refusal, check_blob
 
+_MAX_WRITES = 128
+"""In one command. A server that is slow at a longer one would be taken for unreachable, each time that it is sent."""
+
 _INLINE_BYTES = 8 * 1024 * 1024
 """Larger bodies are stored in GridFS, because MongoDB's documents are limited to 16 MB."""
 
@@ -145,7 +148,7 @@ class MongoRequests:
             writes = [write for _, write in group if write is not None]
             done, window = 0, len(writes)
             while done < len(group):
-                sent = writes[done : done + window]
+                sent = writes[done : done + min(window, _MAX_WRITES)]
                 count = self._pipeline.write(sent) if is_plain else 0
                 yield from [True] * count
                 done += count

@@ -327,6 +327,17 @@ def test_consecutive_requests_of_a_kind_are_one_command(store: MongoStore, mongo
     assert len([table for _, table, _ in sent(mongod) if table != "store"]) == 1
 
 
+def test_a_long_batch_is_divided_so_that_a_slow_server_answers_each_command_in_time(
+    store: MongoStore, mongod: MongodStandIn
+) -> None:
+    ask(store, create())
+    mongod.commands.clear()
+    assert store.perform([ExtendField(RUN, "data", "list", (n,), str(n)) for n in range(300)]) == [True] * 300
+    updates = [each["updates"] for each in mongod.commands if each.get("update") == "workflow-data"]
+    assert [*map(len, updates)] == [128, 128, 44]
+    assert ask(store, GetField(RUN, "data", "list")) == (True, [*range(300)])
+
+
 def test_follow_ups_share_the_commit_and_stop_at_a_refused_append(store: MongoStore, mongod: MongodStandIn) -> None:
     def append(run: RunId, seq: int, token: str = "mine") -> Append:
         return Append(Batch(run, seq, token, ()))
