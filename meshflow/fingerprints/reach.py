@@ -5,6 +5,7 @@ Invariant: whatever this module does not know by its name counts.
 """
 
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 from meshflow.interpreter.library_settings import TABLE
@@ -30,8 +31,13 @@ def reaching(parts: Mapping[str, str], reach: Reach | None) -> Mapping[str, str]
     """Those parts of a fingerprint that count. `reach` None: the task runs Python, and all do."""
     if reach is None:
         return parts
+    return {name: parts[name] for name in _counting(tuple(parts), reach)}
+
+
+@lru_cache(maxsize=64)
+def _counting(names: tuple[str, ...], reach: Reach) -> list[str]:
     # Only the node knows which variables a declared environment hands on.
-    return {name: digest for name, digest in parts.items() if _counts(name, reach, ENVIRONMENT in parts)}
+    return [name for name in names if _counts(name, reach, ENVIRONMENT in names)]
 
 
 def _counts(name: str, reach: Reach, has_environment: bool) -> bool:

@@ -94,6 +94,8 @@ class FileName:
         EmptyValue: with these values, it would lack a part, and name another place.
         """
         for name, value in values.items():
+            if type(value) is str and value:
+                continue
             listed = value if isinstance(value, list | tuple) else [value]
             is_empty = any(isinstance(each, str) and not each for each in listed)
             if is_empty and {f"${name}", f"${{{name}}}"} & {*self.text.split("/")}:

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Unpack
 
@@ -18,7 +18,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter.misfit import python_for_programs
-from meshflow.interpreter.process_environment import pinned_variables
+from meshflow.interpreter.process_environment import environment, pinned_variables
 from meshflow.protocol.profile import ACTIVATED
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running
@@ -49,6 +49,7 @@ class ShellTask(CommandStep):
 
     KINDS = ("subprocess",)
     _FOLDER_OPTION = "cwd"
+    _CONSTANT = (*CommandStep._CONSTANT, "node_variables", "_reach")
 
     def __init__(
         self,
@@ -100,6 +101,10 @@ class ShellTask(CommandStep):
         return [name for name in self._inherit if name not in self._env and not is_of_host(name)]
 
     def _command_reach(self) -> Reach | None:
+        return self._reach
+
+    @property
+    def _reach(self) -> Reach | None:
         if not self.has_declared_inputs_only:
             return None
         used = self.value_names
@@ -111,11 +116,10 @@ class ShellTask(CommandStep):
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:
             observer.record_variable(name)
-        activated = _variables_of_node((ACTIVATED,)).get(ACTIVATED, "").split()
-        names = (*THREAD_VARIABLES, *pinned_variables, *INHERITED, *activated, *self._inherit)
-        env = _variables_of_node((*names, *_OF_SRUN) if _variables_of_node(_OF_SRUN[:1]) else names) | self._env
-        cwd = staged or self._cwd
-        return nullcontext(partial(self._execute, None if cwd is None else os.fspath(cwd), env, stop))
+        env = _variables_of_node((*pinned_variables, *self._inherit), *environment().items()) | self._env
+        with observer.paused():
+            cwd = None if (folder := staged or self._cwd) is None else os.fspath(folder)
+        return nullcontext(partial(self._execute, cwd, env, stop))
 
     def _execute(
         self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink
@@ -134,8 +138,12 @@ class ShellTask(CommandStep):
             return group.wait(stop)
 
 
-def _variables_of_node(names: Sequence[str]) -> dict[str, str]:
-    """Those of these variables that are set. `os.environ` would be observed, and needs six calls for each."""
-    encoded: dict[bytes, bytes] = os.environ._data  # type: ignore[attr-defined]
+@lru_cache(maxsize=8)
+def _variables_of_node(inherit: tuple[str, ...], *encoded: tuple[bytes, bytes]) -> dict[str, str]:
+    """Those of these variables that a command gets. `os.environ` would be observed."""
     codec = sys.getfilesystemencoding(), "surrogateescape"
-    return {name: value.decode(*codec) for name in names if (value := encoded.get(name.encode(*codec))) is not None}
+    found = {name.decode(*codec): value.decode(*codec) for name, value in encoded}
+    names = [*THREAD_VARIABLES, *INHERITED, *found.get(ACTIVATED, "").split(), *inherit]
+    if _OF_SRUN[0] in found:
+        names += _OF_SRUN
+    return {name: found[name] for name in names if name in found}

@@ -94,6 +94,12 @@ class Step(CallableStep):
     _FOLDER_OPTION: ClassVar[str] = ""
     """Its option for a working folder, which is also an attribute; empty: it has none."""
 
+    _CONSTANT: ClassVar[tuple[str, ...]] = (
+        *("has_declared_inputs_only", "has_files", "job_needs", "job_need_functions", "job_options", "result_names"),
+        *("value_names", "volume", "_bound_names", "_env", "_has_callbacks", "_key_names", "_searches"),
+    )
+    """The properties that are the same for all instances of a map."""
+
     _log: Log | None = None
     _copy_inputs = True
     _optional_inputs: OptionalInputs | None = None
@@ -101,8 +107,6 @@ class Step(CallableStep):
     _optional: OptionalOutputs | None = None
     _scratch: Sequence[str] = ()
     _strict: bool | None = None
-    _names: tuple[bool, list[str]] | None = None
-    """In the copies of `copier`: `has_declared_inputs_only` and `_key_names`."""
     _earlier_written: tuple[str, ...] = ()
     """The `_written` of earlier steps, if it searches files. `./` if one of them has this output."""
     _earlier_read: tuple[str, ...] = ()
@@ -458,7 +462,7 @@ class Step(CallableStep):
         task, fixed, volume = self.name, self._vars, self._volume
         emptied = self._optional_inputs.emptied(Variables(fixed, data, store)) if self._optional_inputs else {}
         variables = Variables({**fixed, **emptied}, data, store)
-        search = self._search(data) if self._inputs.has_star else None
+        search = self._search(data) if self._searches else None
         inputs, input_paths = render_files(task, self._inputs, variables, volume, search, may_be_empty=may_be_empty)
         respelt = emptied | respelt_values(self._inputs, variables, volume)
         variables = Variables({**input_paths, **fixed}, data, store)
@@ -476,6 +480,10 @@ class Step(CallableStep):
         from meshflow.volumes.storage import Access
 
         return Staging(self.name, self._volume, data, access=Access.READ).opened(file)
+
+    @property
+    def _searches(self) -> bool:
+        return self._inputs.has_star
 
     def _search(self, data: MultiTaskData) -> FileSearch:
         bound = self._bound
@@ -498,7 +506,7 @@ class Step(CallableStep):
 
     def _input_order(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
         """The part of its key for the files of a `*`, if they are not in the order of their names."""
-        if self._bound is None or not self._inputs.has_star:
+        if self._bound is None or not self._searches:
             return {}
         found = self.files(data, store).by_input
         lists = [[*map(str, found[name.text])] for name in self._inputs if name.has_star]
@@ -609,8 +617,11 @@ class Step(CallableStep):
         return False
 
     def copier(self) -> Callable[[], "Step"]:
-        """A function that makes instances much faster than unpickling. They share the objects in its attributes."""
-        kind, content = type(self), {**vars(self), "_names": (self.has_declared_inputs_only, self._key_names)}
+        """A function that makes instances much faster than unpickling. They share the objects in its attributes, and
+        have a class in which its `_CONSTANT` properties are plain values."""
+        own, content = type(self), vars(self).copy()
+        constants = {name: getattr(self, name) for name in self._CONSTANT}
+        kind: type[Step] = type(own.__name__, (own,), {"__module__": own.__module__, **constants})
 
         def make() -> Step:
             step = object.__new__(kind)
@@ -622,8 +633,6 @@ class Step(CallableStep):
     @property
     def _key_names(self) -> list[str]:
         """The names of the values that come from the run."""
-        if self._names is not None:
-            return self._names[1]
         in_files = {*self._inputs.placeholders} | ({*self._outputs.placeholders} - {*self._inputs.labels})
         own = {*self._vars} | ({*self._path_names} - in_files)
         return [name for name in self.value_names or () if name not in own]
@@ -631,8 +640,6 @@ class Step(CallableStep):
     @property
     def has_declared_inputs_only(self) -> bool:
         """Whether it only uses the values and files that it names, and passes on all other data unchanged."""
-        if self._names is not None:
-            return self._names[0]
         is_known = self.value_names is not None and type(self).__module__.startswith("meshflow.")
         return is_known and not self._has_callbacks
 

@@ -13,6 +13,8 @@ RESERVED = ".meshflow"
 ALL = "./"
 """As an output: everything that the step has written. As an input: everything that earlier steps have made."""
 
+is_ordinary = re.compile(r"[^/.~\0][^/\0]*(?:/[^/.\0][^/\0]*)*").fullmatch
+"""A quick test that the keys of most files pass, and nothing else."""
 
 _MAX_LISTED = 20
 _BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}(?=(\w?))", re.ASCII)
@@ -31,6 +33,8 @@ def validate_key(key: object) -> str:
     Raises:
         BadKey: the key would lead out of the volume, or has more than one spelling.
     """
+    if type(key) is str and is_ordinary(key):
+        return key
     if key == ALL:
         return ALL
     if not isinstance(key, str) or not key:

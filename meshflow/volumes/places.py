@@ -6,7 +6,7 @@ lie beside each other stay so.
 
 import os
 
-from meshflow.volumes.keys import BadKey, is_outside, is_plain, is_tree, trees_of, validate_key
+from meshflow.volumes.keys import BadKey, is_ordinary, is_outside, is_plain, is_tree, trees_of, validate_key
 from meshflow.volumes.volume import Volume
 
 OUTSIDE = "meshflow-inputs"
@@ -32,6 +32,8 @@ def locate(path: str, volume: Volume | None, *, is_written: bool = False) -> str
     Raises:
         BadKey: no step can read it, or write it if it `is_written`.
     """
+    if is_ordinary(path):
+        return path
     if is_plain(path) or not path or "\0" in path:
         return validate_key(path)
     from meshflow.dependencies.observer import observer  # Few steps need it.

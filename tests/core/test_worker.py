@@ -160,6 +160,18 @@ def test_short_steps_with_files_are_prefetched_further(took_s: float, ahead: int
     assert working.offer(now=took_s) == [Demand(1 + ahead, 0)]
 
 
+@pytest.mark.parametrize(("took_s", "ahead"), [(0.06, 8), (0.11, 0)])
+def test_steps_count_as_short_for_longer_while_the_other_nodes_are_busy(took_s: float, ahead: int) -> None:
+    working = Working(slots=1)
+    working.offer()
+    working.get(attempt(0), backlog=100)
+    working.worker.flush(0.0)
+    end = replace(finished(attempt(0)), started_at=0.0, ended_at=took_s, files={"a.txt": 1})
+    working.worker.finished(end, took_s)
+    (sent_reports,) = sent(working.worker.flush(took_s), Reports)
+    assert sent_reports.granted - sent_reports.received == 1 + ahead
+
+
 def test_credit_is_piggybacked_on_reports() -> None:
     working = Working(slots=1)
     working.offer()

@@ -1,5 +1,6 @@
 """Inputs that are spelt as people spell paths, also outside of the volume."""
 
+import itertools
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.tasks import ShellTask
 from meshflow.volumes import BadKey, FileChanged, Volume
+from meshflow.volumes.keys import RESERVED, is_ordinary, is_plain
 from meshflow.volumes.places import locate
 from tests.tasks.task_fakes import FakeDocument
 from tests.volumes.conftest import Run
@@ -66,3 +68,11 @@ def test_an_input_is_read_in_place(lab: Volume, store: FakeDocument) -> None:
     with step._opened_input(data, step.files(data, store).inputs[0]) as file:
         assert file.read() == b"g.fa\n"
     assert not Path(lab.url, ".meshflow").exists()
+
+
+def test_the_quick_test_passes_only_plain_keys() -> None:
+    names = ["".join(each) for each in itertools.product(("a", ".", "/", "~", "\0", "meshflow"), repeat=5)]
+    passed = [name for name in names if is_ordinary(name)]
+
+    assert "a/a.a" in passed
+    assert all(is_plain(name) and "\0" not in name and name.split("/")[0] != RESERVED for name in passed)

@@ -9,6 +9,7 @@ from meshflow.packing import datasets
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ExtendField, GetField, Pickled, Refused, SetFields
+from meshflow.tasks import ShellTask
 from meshflow.tasks.bash_task import BashTask
 from tests.processes.supervisor_bench import WORKFLOW, Signal, SupervisorBench, data_of
 
@@ -252,6 +253,16 @@ def test_store_requests_are_passed_on_and_answered(bench: SupervisorBench) -> No
     assert isinstance(seen[1], ExtendField)
     assert isinstance(seen[1].values[0], Pickled)
     assert seen[2:] == [GetField(WORKFLOW, "data", "sample.name"), GetField(WORKFLOW, "data", "missing")]
+
+
+def test_a_step_asks_once_for_a_value_of_the_run(bench: SupervisorBench) -> None:
+    attempt = bench.start(ShellTask("t", ["echo $k", "echo $k"], arg="said"))
+    bench.until(lambda: bench.requests)
+    _, call, request = bench.requests.pop()
+    bench.supervisor.answer(attempt, call, (True, 31))
+
+    assert data_of(bench.end(attempt))["said"] == "31\n31"
+    assert (request, bench.requests) == (GetField(WORKFLOW, "data", "k"), [])
 
 
 def test_a_store_that_refuses_or_does_not_answer_raises_in_the_task(bench: SupervisorBench) -> None:
