@@ -65,7 +65,7 @@ _GATHER_COUNT = 2
 """Messages wait only if there are at least this number of jobs behind the head. With fewer, the process may run out of
 work."""
 
-_ASKING_S = 1.0
+_ASKING_S = 0.2
 """No messages wait for this time after a request, because the next tasks will wait for answers too."""
 
 _SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE

@@ -164,6 +164,7 @@ def test_tasks_that_each_ask_once_do_not_wait_to_be_heard(
     """As the steps that use an argument of their run."""
     monkeypatch.setattr(task_process, "_GATHER_S", 3600.0)
     monkeypatch.setattr(task_process, "_GATHER_MOST_S", 3600.0)
+    monkeypatch.setattr(task_process, "_ASKING_S", 3600.0)
 
     attempts = [single.start(hold) for _ in range(8)]
     for _ in attempts:
