@@ -49,6 +49,18 @@ def _text_of(path: str, _identity: object) -> str:
     return _read(path)
 
 
+def _names_in(folder: str) -> list[str]:
+    """The sorted names in a folder. Each instance of a map may name a file in the same large one."""
+    with suppress(OSError, ValueError):
+        return _listing(folder, file_times.identity(folder, states.status(folder)))
+    return []
+
+
+@lru_cache(maxsize=8)
+def _listing(folder: str, _identity: object) -> list[str]:
+    return sorted(os.listdir(folder))
+
+
 def _read(path: str) -> str:
     with suppress(OSError, ValueError):
         found = states.status(path)
@@ -125,7 +137,7 @@ class NamedFiles:
         followed = [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]
         if not followed:
             return
-        names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
+        names = cache(_names_in)
         for path in followed:
             folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
             for name in islice(names(folder), bisect(names(folder), start), None):

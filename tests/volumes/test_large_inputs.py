@@ -14,6 +14,7 @@ from meshflow.dependencies.check import own_view
 from meshflow.dependencies.commands import parse_command
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.system import file_times
 from meshflow.tasks import ShellTask
 from meshflow.tasks.shell_template import ShellTemplate
 from meshflow.tasks.step_receipt import Result, StepReceipt
@@ -285,3 +286,20 @@ def test_values_of_a_step_may_lead_out_of_its_working_folder(tmp_path: Path) -> 
 
     values = ["a.txt", "b.txt", f"{tmp_path}/outer", "a.txt", "x/../../up", "a.txt", "b.sh"]
     assert [Path(path).name for value in values for path in named(value)] == ["outer", "up", "inner"]
+
+
+def test_commands_share_the_listing_of_a_folder_until_it_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def named(name: str) -> list[str]:
+        return [os.path.basename(each) for each in parse_command(["cat", name], str(tmp_path), {}).paths]
+
+    for name in ("a.fa", "b.fa", "b.fa.fai"):
+        (tmp_path / name).touch()
+    listed, listdir = [], os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listed.append(path) or listdir(path))
+    file_times.wait(file_times.unsettled_s(str(tmp_path), tmp_path.stat().st_ctime_ns))
+
+    assert (named("a.fa"), named("b.fa"), listed) == (["a.fa"], ["b.fa", "b.fa.fai"], [str(tmp_path)])
+    (tmp_path / "a.fa.fai").touch()
+    assert named("a.fa") == ["a.fa", "a.fa.fai"]
