@@ -1,0 +1,218 @@
+"""The files of a step: their names with the values of an attempt, and the working folder that has them."""
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from meshflow.config.spelling import unspelled
+from meshflow.errors import UsageError
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.task_data import MultiTaskData
+from meshflow.tasks.file_names import EmptyValue, FileName
+from meshflow.tasks.output_marks import (
+    OptionalInputs,
+    OptionalOutputs,
+)
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
+from meshflow.tasks.step_log import Log, writing_log
+from meshflow.tasks.variables import Variables
+from meshflow.volumes.fence import fence
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.keys import ALL, covers, is_tree
+from meshflow.volumes.patterns import Pattern
+
+if TYPE_CHECKING:
+    from meshflow.volumes.staging import Staging
+
+
+class StagedStep(CallableStep):
+    """The part of a `Step` that finds its inputs, and keeps its outputs."""
+
+    _log: Log | None = None
+    _copy_inputs = True
+    _optional_inputs: OptionalInputs | None = None
+    _optional: OptionalOutputs | None = None
+    _scratch: Sequence[str] = ()
+    _earlier_written: tuple[str, ...] = ()
+    """The `_written` of earlier steps, if it searches files. `./` if one of them has this output."""
+    _earlier_read: tuple[str, ...] = ()
+    """The inputs of those with `./`."""
+    _earlier_logs: tuple[tuple[str, ...], ...] = ()
+    """For each of these steps with a log: its `_written`, of which the log is the last."""
+
+    @property
+    def _vars(self) -> dict[str, object]:
+        """Values that no variable of a run replaces."""
+        return {}
+
+    @property
+    def has_files(self) -> bool:
+        """Whether it declares inputs or outputs, and therefore works in a separate folder."""
+        return bool(self._inputs or self._outputs or self._log)
+
+    def _check_volume(self) -> None:
+        if (self._outputs or self._log) and self._volume is None:
+            raise UsageError(
+                f"task {self.name!r} has outputs, but no volume for them; give it one with volume=, or an executor "
+                "that names one, or write @workflow(volume=...)"
+            )
+
+    def files(self, data: MultiTaskData, store: DataStoreDocument) -> StepFiles:
+        """Its files for this data.
+
+        Raises:
+            UnresolvedName: the name of a file has a placeholder for which there is no value.
+            MissingFile: a `*` matches nothing.
+        """
+        bound = self._bound
+        if bound is not None and bound.files is not None and not self._has_callbacks:
+            return bound.files
+        try:
+            files = self._render_files(data, store)
+        except EmptyValue as problem:
+            row = f" in the row {bound.rows.row!r:.300}" if bound is not None and bound.rows.row else ""
+            raise EmptyValue(f"{problem}{row}; if an input may be empty, mark it with optional(...)") from None
+        if bound is not None:
+            bound.files = files
+        return files
+
+    def _render_files(self, data: MultiTaskData, store: DataStoreDocument) -> StepFiles:
+        may_be_empty = self._bound is not None and self._bound.rows.merges_nothing
+        task, fixed, volume = self.name, self._vars, self._volume
+        emptied = self._optional_inputs.emptied(Variables(fixed, data, store)) if self._optional_inputs else {}
+        variables = Variables({**fixed, **emptied}, data, store)
+        search = self._search(data) if self._searches else None
+        inputs, input_paths = render_files(task, self._inputs, variables, volume, search, may_be_empty=may_be_empty)
+        respelt = emptied | respelt_values(self._inputs, variables, volume)
+        variables = Variables({**input_paths, **fixed}, data, store)
+        outputs, output_paths = render_files(task, self._outputs, variables, volume, are_written=True)
+        respelt |= respelt_values(self._outputs, variables, volume)
+        log = None if self._log is None else render_log(task, self._log.name, variables, volume)
+        return StepFiles(inputs, outputs, staged_paths(input_paths, volume), output_paths, log, respelt)
+
+    def _opened_input(self, data: MultiTaskData, file: str | FileRef) -> AbstractContextManager[BinaryIO]:
+        """Open one of `files().inputs` for reading. This needs no working folder, and writes nothing to a volume.
+
+        Raises: as `Staging.folder`.
+        """
+        from meshflow.volumes.staging import Staging  # Few steps need these.
+        from meshflow.volumes.storage import Access
+
+        return Staging(self.name, self._volume, data, access=Access.READ).opened(file)
+
+    @property
+    def _searches(self) -> bool:
+        return self._inputs.has_star
+
+    def _search(self, data: MultiTaskData) -> FileSearch:
+        bound = self._bound
+        if bound is not None and bound.search is not None and not self._has_callbacks:
+            return bound.search
+        given = () if bound is None else (*bound.arguments, *bound.keywords.values())
+        search = FileSearch(
+            *(self.name, self._volume, data, self._earlier_written, self._earlier_read, given),
+            may_be_literal=self._call is None and not self._inputs.labels,
+            own=self._written,
+            logs=self._earlier_logs,
+        )
+        if bound is not None:
+            bound.search = search
+        return search
+
+    def _leftovers(self, data: MultiTaskData) -> FileSearch | None:
+        """What its input folders leave out. In a dag with a schema they have all files."""
+        return None if self._call is None or not self._earlier_written else self._search(data)
+
+    def _input_order(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """The part of its key for the files of a `*`, if they are not in the order of their names."""
+        if self._bound is None or not self._searches:
+            return {}
+        found = self.files(data, store).by_input
+        lists = [[*map(str, found[name.text])] for name in self._inputs if name.has_star]
+        return {} if all(each == sorted(each) for each in lists) else {"the order of its inputs": lists}
+
+    @property
+    def _written_names(self) -> list[FileName]:
+        """Its outputs and its log."""
+        return [name for name in self._outputs if name.text != ALL] + ([self._log.name] if self._log else [])
+
+    @property
+    def _written(self) -> list[str]:
+        """The patterns that its files of any run fit. A name that is only a placeholder would fit too much."""
+        return [name.text.replace("*", "$*") for name in self._written_names if not name.is_one_placeholder]
+
+    @property
+    def _searched(self) -> list[Pattern]:
+        """Its inputs that stand for many files."""
+        return [Pattern(name.text) for name in self._inputs if name.has_star or is_tree(name.text)]
+
+    def _variables(self, data: MultiTaskData, store: DataStoreDocument, files: StepFiles) -> Variables:
+        """All its values, as functions and notebooks get them."""
+        return Variables({**unspelled(self._vars), **files.paths}, data, store)
+
+    def _optional_keys(self, files: StepFiles) -> set[str]:
+        """Those of its outputs that it need not write."""
+        if self._optional is None:
+            return set()
+        required = [name for at, name in enumerate(self._outputs) if at not in self._optional.places]
+        return {*files.outputs} - {str(key) for name in required for key in files.by_output[name.text]}
+
+    def _staging(self, data: MultiTaskData, optional: Collection[str] = ()) -> "Staging":
+        from meshflow.volumes.staging import Staging  # Few steps need it.
+
+        leftovers, storage = self._leftovers(data), None if self._bound is None else self._bound.storage
+        return Staging(
+            self.name,
+            self._volume,
+            data,
+            copy_inputs=self._copy_inputs,
+            leftovers=leftovers,
+            storage=storage,
+            optional=optional,
+            scratch=self._scratch,
+            is_temporary=self._is_temporary,
+        )
+
+    def _is_temporary(self, key: str) -> bool:
+        """For one of its inputs or outputs."""
+        if any(covers(name, key) for name in self._temporary_names):
+            return True
+        own = self._bound.files.outputs if self._bound and self._bound.files else ()
+        is_output = any(covers(name, key) for name in own)
+        return not is_output and any(Pattern(text).covers(key) for text in self._earlier_temporary)
+
+    @contextmanager
+    def _staged(
+        self, data: MultiTaskData, files: StepFiles, report: str | None = None
+    ) -> Iterator[tuple[Path | None, BinaryIO | None]]:
+        """The working folder with the inputs, and the open log; None if there is none. The outputs are copied from the
+        folder when the block has ended without an error. `report` names an output that is copied even after an error.
+
+        Raises: as `Staging.folder`.
+        """
+        if not self.has_files:
+            yield None, None
+            return
+        if self._log:
+            self._check_volume()
+        staging = self._staging(data, self._optional_keys(files))
+        with staging.folder(files.inputs, files.outputs, report) as folder:
+            if files.log is None or self._volume is None:
+                yield folder, None
+            else:
+                with writing_log(self.name, self._volume, folder, files.log) as log:
+                    yield folder, log
+            if self._temporary:  # Nobody would remove them again.
+                fence.wait()
+        self.staged_bytes = {
+            name: sum(staging.sizes[str(each)] for each in own)
+            for name, own in {**files.by_input, **files.by_output}.items()
+        }
+
+    def _linked_folders(self, staged: Path | None) -> list[str]:
+        """The folders of the inputs that are links in its new working folder."""
+        from meshflow.volumes.working_folder import linked_folders  # Few steps need it.
+
+        return [] if staged is None or self._copy_inputs else linked_folders(staged)
