@@ -182,16 +182,18 @@ class PrivateMesh:
     def close(self) -> None:
         """End the nodes, and remove all their files."""
         self._kill_prestarted()
-        for wait_s in (_DRAIN_S, _STOP_S):
+        try:
+            for wait_s in (_DRAIN_S, _STOP_S):
+                for process in self._nodes.values():
+                    process.terminate()  # The first signal drains, the second one ends running tasks.
+                until = time.monotonic() + wait_s
+                for process in self._nodes.values():
+                    _await_end(process, until)
+        finally:  # A further Ctrl-C only ends the wait.
             for process in self._nodes.values():
-                process.terminate()  # The first signal drains, the second one ends running tasks.
-            until = time.monotonic() + wait_s
-            for process in self._nodes.values():
-                _await_end(process, until)
-        for process in self._nodes.values():
-            process.kill()
-            self._reap(process)
-        self._removal.close()
+                process.kill()
+                self._reap(process)
+            self._removal.close()
 
     def _kill_prestarted(self) -> None:
         """End the early node at once. It has not started any work."""

@@ -95,6 +95,19 @@ def test_run_serves_every_queue_and_its_exit_code_follows_the_run(folder: Path) 
     assert list(folder.iterdir()) == []
 
 
+def test_a_second_interrupt_ends_the_nodes_at_once(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("meshflow.client.private_mesh._await_end", interrupt)
+
+    with pytest.raises(KeyboardInterrupt), PrivateMesh(Config(), [NodePlan("a", ("task",), 1)]) as mesh:
+        pid = mesh.pid("a")
+
+    assert not Path(f"/proc/{pid}").exists()
+    assert list(folder.iterdir()) == []
+
+
 SETTING_UP = """
 import os
 from pathlib import Path
