@@ -41,6 +41,7 @@ COMMANDS = {
     "unregister": Entry("register:unregister", "Remove a registered workflow.", WORK),
     "schedule": Entry("schedule:schedule", "Run workflows regularly, at the times of a cron expression.", WORK),
     "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
+    "debug": Entry("debug:debug", "Run one task of a run here, in a debugger, a profiler or a shell.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),
     "pause": Entry("pause:pause", "Let runs start no further task for now.", WORK),
     "resume": Entry("pause:resume", "Let paused runs continue.", WORK),

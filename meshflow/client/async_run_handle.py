@@ -76,6 +76,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         show_run(self._blocking, type(self).__name__)
 
     cancel = awaitable(RunHandle.cancel)
+    debug = awaitable(RunHandle.debug)
     explain = awaitable(RunHandle.explain)
     files = awaitable(RunHandle.files)
     pause = awaitable(RunHandle.pause)

@@ -375,6 +375,11 @@ class Client(Session):
             run = self.run(run)
         return PlannedRetry(self, run if isinstance(run, RunRecord) else self.load(run.id), arguments, **options)
 
+    def _debug(self, run: RunHandle, task: str | None, **options: bool) -> Any:
+        from meshflow.client.debugging.replay import debug_task
+
+        return debug_task(run, task, **options)
+
 
 class PageClient(Client):
     """What `Client(address)` returns: a client of the page at `address`, such as `https://lab1.example.org:8420` or,

@@ -324,6 +324,16 @@ class _Reloader:
         return pack(workflow, given, base_folder=folder or self._cwd, program_code=program_code)
 
 
+def current_submission(client: "Client", old: RunRecord) -> tuple[Submission | None, str]:
+    """The current workflow of a run, with its arguments; or None, and the reason. Raises as `_Reloader.revision`."""
+    reloader = _Reloader(client, old, old.run)
+    try:
+        reloader.revision({})
+    except _CannotReload as problem:
+        return None, str(problem)
+    return reloader.submission, ""
+
+
 def tasks_of(definition: DagDefinition) -> list[BaseTask]:
     """The tasks of a dag as they were submitted.
 

@@ -54,6 +54,9 @@ _PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "WorkflowImportError")
 _RELATIVE = re.compile(r"'([^'/][^']*)'(?: \(.*\))?$")
 _NO_FILE = "FileNotFoundError"
 _MISSING = re.compile(r"No module named '(\w+)")
+_DEBUGGER_ENDS = ("BdbQuit", "SystemExit")
+"""How `breakpoint()` ends without input, before and since Python 3.14."""
+_DEBUGGER_FRAME = re.compile(r'/[bp]db\.py", line')
 
 _UNUSED_S = 30 * 86400.0
 """Folders that no process has used for this time are removed."""
@@ -223,6 +226,10 @@ def _are_same_files(one: Origin, other: Origin) -> bool:
 def failure_hint(reason: str) -> str:
     """A possible cause, on this node, for a task that has failed with this reason; empty if none is known. The reason
     begins with the type of an error."""
+    if reason.startswith(_DEBUGGER_ENDS) and _DEBUGGER_FRAME.search(reason):
+        return (
+            "a node has no terminal for a debugger; use `meshflow debug RUN TASK`, or `meshflow run --debug WORKFLOW`"
+        )
     if active is None:
         return ""
     origin = active.origin

@@ -116,10 +116,13 @@ class ShellTask(CommandStep):
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:
             observer.record_variable(name)
-        env = _variables_of_node((*pinned_variables, *self._inherit), *environment().items()) | self._env
+        env = self._command_env()
         with observer.paused():
             cwd = None if (folder := staged or self._cwd) is None else os.fspath(folder)
         return nullcontext(partial(self._execute, cwd, env, stop))
+
+    def _command_env(self) -> dict[str, str]:
+        return _variables_of_node((*pinned_variables, *self._inherit), *environment().items()) | self._env
 
     def _execute(
         self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink

@@ -15,7 +15,7 @@ from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.volumes import listing
+from meshflow.volumes import diversion, listing
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
 from meshflow.volumes.keys import RESERVED, is_outside, spelling_hint, without_caches
@@ -58,7 +58,8 @@ class Connection:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
         self._volume = volume
-        self._access = Access.READ if access is Access.FULL and volume == HOST else access
+        takes_no_notes = volume == HOST or diversion.volume is not None
+        self._access = Access.READ if access is Access.FULL and takes_no_notes else access
         self._fs: Any = None
         self.ignored_links: list[str] = []
         """The links that the last `keys_below` has left out, because they lead to no file."""

@@ -9,6 +9,7 @@ from typing import Any
 from meshflow.config.document import errors_in_file
 from meshflow.config.texts import BadText, ambiguous_encoding
 from meshflow.errors import UsageError
+from meshflow.volumes import diversion
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import PLAIN, FileType, find_file_type, load_legacy_yaml, type_of_name
 from meshflow.volumes.keys import is_tree, validate_key
@@ -40,7 +41,7 @@ def save_file(value: Any, key: str, volume: Volume, type: str | FileType | None 
             f"an array cannot be saved as {key!r}, because the type of this name is not known; name another type, such "
             "as numpy, or save the bytes of the finished file"
         )
-    storage = Storage(volume)
+    storage = Storage(diversion.volume or volume)
     with TemporaryDirectory(prefix="meshflow-file-") as folder:
         written = Path(folder, "file")
         with written.open("wb") as file:

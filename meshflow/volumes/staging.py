@@ -168,7 +168,7 @@ class Staging:
                 if storage.folder is not None:  # Before a restart, this host may have worked there.
                     retain_orphans(f"{storage.folder}/{WORK_AREA}")
             names = [*map(str, inputs), *outputs]
-            self._inner = _INNER * max([name.split("/").count("..") for name in names], default=0)
+            self._inner = inner_tree(names)
             trees = frozenset([tree for name in names for tree in trees_of(name)])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
             whole = self._working_folder.path
@@ -660,6 +660,11 @@ class Staging:
         storage = _stamp_reader(volume.name, volume.url) if is_shared else Storage(volume, self._access)
         self._storages.append((volume, storage))
         return storage
+
+
+def inner_tree(names: Sequence[str]) -> str:
+    """The tree of its working folder in which a step with these files works."""
+    return _INNER * max([name.split("/").count("..") for name in names], default=0)
 
 
 @lru_cache(maxsize=16)

@@ -1,5 +1,6 @@
 """`meshflow explain`: why a run or a task is in its state."""
 
+import shlex
 import time
 
 import click
@@ -9,10 +10,11 @@ from meshflow.cli.completion import runs
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, reason_document
-from meshflow.core.reasons import of_store
+from meshflow.core.reasons import failures, of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import store_error_of
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.references import LAST, NotFound
 
 
@@ -27,6 +29,7 @@ def explain(reference: str, output: str) -> None:
     several dag runs have one, name the dag run, too: @last/main:1/fit. The id of a schedule tells why it starts no run.
     """
     name, _, task = reference.partition("/")
+    debug = ""
     with open_client() as client:
         try:
             run = client.run(name)
@@ -39,7 +42,19 @@ def explain(reference: str, output: str) -> None:
             subject, reason = None, of_store(f"run {name!r}", store_error_of(client.nodes(), problem))
         else:
             subject, reason = f"{run.id}/{task}" if task else run.id, run.explain(task or None)
+            if reason.code == "failed" and output == "text":
+                debug = _debug_command(run, task)
     if output == "json":
         print_json(document("explanation", subject, **reason_document(reason)))
     else:
         show_reason(reason, time.time())
+        if debug:
+            click.echo(f"  to debug: {click.style(debug, bold=True)}")
+
+
+def _debug_command(run: RunHandle, task: str) -> str:
+    """The command for this failed task, or for the first one of the run; empty: no task has failed."""
+    if not task:
+        dags = run.view().dags
+        task = next((f"{dag}/{each.name}" if len(dags) > 1 else each.name for dag, each in failures(dags)), "")
+    return task and shlex.join(["meshflow", "debug", run.id, task])

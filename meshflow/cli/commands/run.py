@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 @part_options
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
+@click.option("--debug", is_flag=True, help="If a task fails or calls breakpoint(), go on as `meshflow debug` does.")
 @resource_options
 @timeout_option
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
@@ -63,6 +64,7 @@ def run(
     dry_run: bool,
     adopt: bool,
     slots: int | None,
+    debug: bool,
     timeout: float | None,
     output: str,
     output_file: Path | None,
@@ -109,6 +111,7 @@ def run(
             output_file,
             timeout,
             part,
+            debug=debug,
             keep_going=keep_going,
             remake=remake,
             trace=trace,
@@ -138,6 +141,8 @@ def _follow(
     path: Path | None,
     timeout_s: float | None,
     part: "Part",
+    *,
+    debug: bool,
     **flags: Any,
 ) -> "ExitCode":
     """Run a workflow and show it until it ends.
@@ -149,6 +154,7 @@ def _follow(
     from meshflow.cli.run_result import report_result
     from meshflow.client.client import Client
     from meshflow.client.exit_codes import exit_code_for_state
+    from meshflow.protocol.records import State
     from meshflow.views.references import WaitTimeout
 
     with Client(config, mesh=mesh.connect()) as client:
@@ -165,10 +171,8 @@ def _follow(
             check = LoneNode(client.mesh, submission, part).check
         run = client.submit_packed(submission, **flags, **part._asdict())
         try:
-            return exit_code_for_state(
-                follow_run(
-                    run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
-                )
+            state = follow_run(
+                run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
             )
         except WaitTimeout:
             report_result(run, run.view(), path, output)
@@ -176,3 +180,8 @@ def _follow(
                 f"{submission.spec.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as "
                 "long as the command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
             ) from None
+        if debug and state is State.FAILED:
+            from meshflow.cli.debugger import debug_here
+
+            debug_here(run, None, same_code=True)
+        return exit_code_for_state(state)

@@ -444,6 +444,19 @@ class RunHandle:
         """
         return self._client.plan_retry(self._client.load(self.id), arguments, **options)
 
+    def debug(self, task: str | None = None, *, same_code: bool = False, rerun_at_most_once: bool = False) -> Any:
+        """Run one task or instance again in this process, with its inputs and its random numbers, and return its
+        result. None: the first that has failed. The code is loaded again as for `retry`, unless `same_code`. The run,
+        its data store, the cache and volumes do not change.
+
+        Raises:
+            NotFound, Ambiguous: there is no such task, it has not started, or an input is no longer stored.
+            UsageError: it has `at_most_once`, or other inputs in the edited workflow.
+            WorkflowError: the code cannot be loaded here.
+            Whatever the task raises, with its traceback.
+        """
+        return self._client._debug(self, task, same_code=same_code, rerun_at_most_once=rerun_at_most_once)
+
     def _pause(self, at: float | None) -> bool:
         accepted = self._client.ask(PauseRun(self.id, at)) is True
         self._client.mesh.hint(RunOpen(self.id))

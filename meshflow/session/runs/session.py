@@ -207,6 +207,9 @@ class Session:
         """
         raise UsageError(f"run {run.run} is retried by a client: meshflow.Client().retry({run.run!r})")
 
+    def _debug(self, run: RunHandle, task: str | None, **options: bool) -> Any:
+        raise UsageError(f"a task is debugged by a client: meshflow.Client().run({run.id!r}).debug({task!r})")
+
     def run(self, reference: str = LAST) -> RunHandle:
         """The run with this id or beginning of an id, or `@last`, or the newest run of the workflow with this name, or
         the run that was submitted with this `id`. `@last` is never a run that is part of another one.

@@ -1,0 +1,109 @@
+"""A task in this terminal: under the debugger, under the profiler, or as a shell with its commands."""
+
+import bdb
+import cProfile
+import os
+import pdb
+import pstats
+import reprlib
+import sys
+import traceback
+from contextlib import suppress
+from types import TracebackType
+from typing import Any
+
+import click
+
+from meshflow.cli.base import hint, is_terminal
+from meshflow.client.debugging.recorded_task import RecordedTask
+from meshflow.client.debugging.replay import Replay, at_most_once_error, replaying
+from meshflow.client.debugging.shell import has_shell, open_shell
+from meshflow.client.exit_codes import ExitCode
+from meshflow.errors import MeshflowError
+from meshflow.passwords import hide_passwords
+from meshflow.session.runs.handle import RunHandle
+
+_PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_PROFILE_LINES = 20
+
+
+def debug_here(
+    run: RunHandle, task: str | None, *, same_code: bool, profile: bool = False, rerun_at_most_once: bool = False
+) -> int:
+    """Run a task, and return the exit code of the command. Raises as `RunHandle.debug`, but no error of the task."""
+    recorded = RecordedTask(run, task, hint, same_code=same_code)
+    if recorded.is_at_most_once and not rerun_at_most_once:
+        if not is_terminal():
+            raise at_most_once_error(recorded)
+        click.confirm(f"task {recorded.name!r} has at_most_once; run it again?", abort=True, err=True)
+    code = "the current code" if recorded.is_edited else "the code of the run"
+    hint(f"task {recorded.name!r} of run {recorded.run.id}, with {code}")
+    with replaying(recorded, hint) as replay:
+        try:
+            if has_shell(replay) and not profile:
+                return open_shell(replay, lambda text: click.echo(text, err=True))  # Not wrapped, to be copied.
+            value = _profiled(replay) if profile else replay.call()
+        except BaseException as error:  # Also `sys.exit`, and Ctrl-C in a task that hangs.
+            return _examine(error, replay, opens_debugger=not profile)
+        shown = reprlib.Repr()
+        shown.maxstring = shown.maxother = 500
+        hint(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
+    return ExitCode.OK
+
+
+def _examine(error: BaseException, replay: Replay, *, opens_debugger: bool) -> int:
+    """Show an error of the task, and open the debugger where it was raised."""
+    modules = [frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if isinstance(error, bdb.BdbQuit) or (isinstance(error, SystemExit) and modules[-1] == "pdb"):
+        return ExitCode.INTERRUPTED  # The user has quit at a breakpoint.
+    trace = _from_user_code(error.__traceback__)
+    if trace is None and isinstance(error, MeshflowError):
+        hint(hide_passwords("; ".join([f"error: {error}", *getattr(error, "__notes__", ())])))
+        return ExitCode.RUN_FAILED
+    trace = trace or error.__traceback__
+    click.echo(hide_passwords("".join(traceback.format_exception(type(error), error, trace))), err=True, nl=False)
+    if opens_debugger:
+        if replay.staging is not None:
+            with suppress(OSError):
+                os.chdir(replay.staging.top)
+        hint("the debugger is at the error:  p NAME prints a value, u goes to the caller, h helps, q ends")
+        pdb.post_mortem(trace)
+    return ExitCode.RUN_FAILED
+
+
+def _is_own(file: str) -> bool:
+    return file.startswith(_PACKAGE) and not file.startswith(f"{_PACKAGE}examples")
+
+
+def _from_user_code(trace: TracebackType | None) -> TracebackType | None:
+    while trace is not None:
+        file = trace.tb_frame.f_code.co_filename
+        if not _is_own(file) and trace.tb_frame.f_globals.get("__name__") not in ("contextlib", "cProfile"):
+            break
+        trace = trace.tb_next
+    return trace
+
+
+def _profiled(replay: Replay) -> Any:
+    """Call the task, and print where the time went, however it ends."""
+    profiler, before = cProfile.Profile(), os.times()
+    try:
+        return profiler.runcall(replay.call)
+    finally:
+        user, system, child_user, child_system, wall = (
+            now - then for now, then in zip(os.times(), before, strict=True)
+        )
+        sys.stdout.flush()
+        click.echo(f"{wall:.2f} s; CPU: {user + system:.2f} s in Python, {child_user + child_system:.2f} s in programs")
+        if not has_shell(replay):
+            _print_functions(profiler)
+
+
+def _print_functions(profiler: cProfile.Profile) -> None:
+    stats: dict[tuple[str, int, str], Any] = pstats.Stats(profiler).stats  # type: ignore[attr-defined]
+    rows = [(total, own, calls, *place) for place, (_, calls, own, total, _) in stats.items() if not _is_own(place[0])]
+    click.echo(f"{'total s':>9}{'own s':>9}{'calls':>10}  function")
+    for total, own, calls, file, line, name in sorted(rows, reverse=True)[:_PROFILE_LINES]:
+        if total >= 0.001:
+            place = f"  {os.path.basename(file)}:{line}" if line else ""
+            click.echo(f"{total:9.3f}{own:9.3f}{calls:10}  {name}{place}")

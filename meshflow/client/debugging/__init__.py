@@ -1,0 +1,1 @@
+"""Runs one task of a run again in this process: `meshflow debug` and `RunHandle.debug`."""

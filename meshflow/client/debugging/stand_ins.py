@@ -1,0 +1,135 @@
+"""What a task that is debugged gets in place of its run and its volume. It reads the real ones, and changes neither."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, ClassVar
+
+from meshflow.client.debugging.recorded_task import Tell
+from meshflow.core.retry.retry import is_left_out
+from meshflow.models import signal
+from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.requests import Answer, CreateDocument, ExtendField, GetField, Refused, Request, SetFields
+from meshflow.session.runs.handle import RunHandle
+from meshflow.store.memory import MemoryStore
+from meshflow.tasks.step import Step
+from meshflow.tasks.step_files import StepFiles
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.file_types import type_of_name
+from meshflow.volumes.output_files import record_outputs
+from meshflow.volumes.staging import Staging, inner_tree
+from meshflow.volumes.storage import Access, FileChanged, MissingFile, size_and_checksum
+from meshflow.volumes.volume import Volume
+from meshflow.volumes.working_folder import WorkingFolder
+
+
+class LocalDocument:
+    """The document of a run. A top-level field is copied into this process when it is first written."""
+
+    def __init__(self, run: RunHandle, tell: Tell) -> None:
+        self._run, self._tell = run, tell
+        self._local = MemoryStore()
+        self._local.perform([CreateDocument(run.id, {"meta": {}, "data": {}})])
+        self._copied: set[tuple[str, str]] = set()
+        self._is_gone = isinstance(run.session.ask(GetField(run.id, "meta", "name")), Refused)
+
+    def perform(self, request: Request) -> Answer:
+        """As the store would."""
+        match request:
+            case GetField(section=section, key=key):
+                if not self._is_gone and (section, key.partition(".")[0]) not in self._copied:
+                    return self._run.session.ask(request)
+                self._copy(section, key)
+            case ExtendField(section=section, key=key):
+                self._copy(section, key)
+            case SetFields(section=section, items=items):
+                for key in items:
+                    self._copy(section, key)
+        return self._local.perform([request])[0]
+
+    def _copy(self, section: str, key: str) -> None:
+        run, top = self._run, key.partition(".")[0]
+        if (section, top) in self._copied:
+            return
+        self._copied.add((section, top))
+        arguments = run.record.arguments if self._is_gone and section == "data" else {}
+        match run.session.ask(GetField(run.id, section, top)):
+            case (True, value):
+                self._local.perform([SetFields(run.id, section, {top: value})])
+            case _ if top in arguments and not is_left_out(arguments[top]):
+                self._local.perform([SetFields(run.id, section, {top: arguments[top]})])
+            case Refused():
+                self._tell(f"the data store of the run is gone, and with it any {top!r}; --keep-data keeps it")
+
+
+class LocalSignals:
+    """Answers as a run would that goes on and has no other dag runs."""
+
+    _ANSWERS: ClassVar[dict[str, Any]] = {
+        "is_stopped": False,
+        "is_aborted": False,
+        "is_completed": True,
+        "dag_name": None,
+    }
+
+    def __init__(self, tell: Tell) -> None:
+        self._tell = tell
+
+    def send(self, request: signal.Request) -> signal.Response:
+        """Tell the user of a request that would have an effect."""
+        if not request.action.startswith("is_"):
+            self._tell(f"signal.{request.action} does nothing while a task is debugged")
+        return signal.Response(True, request.uid, payload=self._ANSWERS)
+
+
+class LocalStaging(Staging):
+    """Puts the inputs of a step into a folder, where its outputs and its log stay."""
+
+    def __init__(self, step: Step, data: MultiTaskData, folder: Path) -> None:
+        leftovers = step._leftovers(data)
+        super().__init__(
+            step.name, step.volume, data, copy_inputs=step._copy_inputs, access=Access.READ, leftovers=leftovers
+        )
+        self._step = step
+        self._working_folder = WorkingFolder()
+        self._working_folder.path = str(folder)
+
+    @property
+    def top(self) -> Path:
+        """The folder in which the step works."""
+        return Path(self._working_folder.path, self._inner)
+
+    def prepare(self, files: StepFiles) -> Path:
+        """Returns the folder in which the step works. Raises as `Staging.folder`."""
+        self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
+        self._working_folder.make("")
+        try:
+            self._prepare(files.inputs, files.outputs, str(self.top))
+        except (MissingFile, FileChanged) as problem:
+            problem.add_note("if an earlier step makes this file, retry the run, and debug the new run")
+            raise
+        self._make_folders(files.log or "")
+        return self.top
+
+    @contextmanager
+    def staged(self, files: StepFiles) -> Iterator[tuple[Path, None]]:
+        """As `Step._staged`."""
+        top = self.prepare(files)
+        yield top, None
+        self._optional, volume = self._step._optional_keys(files), Volume("debug", str(top))
+        produced = {
+            name: tuple(
+                FileRef(volume, key, type_of_name(key), *size_and_checksum(top / key))
+                for key in self._output_keys(name, str(top))
+            )
+            for name in files.outputs
+        }
+        if produced:
+            record_outputs(self._data, self._task, produced)
+
+    def remove_inputs(self) -> None:
+        """Leave only what was written."""
+        for path in filter(self._is_input, self._inputs):
+            if os.path.lexists(path):
+                os.unlink(path)

@@ -1,0 +1,327 @@
+"""`meshflow debug` and `run.debug`, with runs of real nodes. The debugger and the shell read from a pipe."""
+
+import asyncio
+import os
+import random
+import re
+import shlex
+import subprocess
+import sys
+import traceback
+from pathlib import Path
+
+import pytest
+
+from meshflow import AsyncClient, RunHandle
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from meshflow.views.references import Ambiguous, NotFound
+from tests.system.real_mesh import PATIENCE_S, RealMesh
+
+pytestmark = pytest.mark.system
+
+FITS = """
+import os, random
+from meshflow import task, workflow
+import debugged_model
+
+os.environ["BEAMLINE"] = "xas"
+random.seed(1)
+rng = random.Random(2)
+
+@task
+def widths():
+    return [4, 2, 0]
+
+@task
+def offset():
+    return 100
+
+@task
+def fit(width, offset):
+    draw = random.random(), rng.random(), debugged_model.rng.random(), os.environ["BEAMLINE"]
+    print("drew", draw)
+    return offset + debugged_model.height(width), draw
+
+@task
+def total(fits):
+    return len(fits)
+
+@workflow
+def fits():
+    return total(fit.map(widths(), offset=offset()))
+"""
+
+MODEL = """
+import random
+rng = random.Random(3)
+
+def height(width):
+    area = width + 4200
+    return area // width
+"""
+
+STEPS = """
+from pathlib import Path
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume, load_file, save_file
+
+lab = Volume("lab", {volume!r})
+make = ShellTask("make", "tr a-z A-Z < raw.txt > upper.txt", inputs=["raw.txt"], outputs=["upper.txt"])
+count = ShellTask(
+    "count", ["cat upper.txt > out/$name.txt", "echo $$DETECTOR; test -e missing"], inputs=["upper.txt"],
+    outputs=["out/$name.txt"], log="count.log", env={{"DETECTOR": "eiger"}},
+)
+
+@task(inputs=["upper.txt"], outputs=["copy.txt"], log="copy.log", cache=True)
+def copy(row):
+    Path("copy.txt").write_text(Path("upper.txt").read_text())
+    assert load_file(save_file("note", "note.txt", lab)) == "note"
+    if not Path(lab.url, "mended").exists():
+        raise ValueError("not yet")
+
+@workflow(volume=lab)
+def steps():
+    made = make()
+    return count(made, name="a b"), copy(made)
+"""
+
+LIGHTFLOW = """
+from meshflow.models import Dag
+from meshflow.tasks import BashTask, PythonTask
+
+def start(data, store, signal, context):
+    store.set("scan.points", [1])
+    data["sample"] = "S43"
+    signal.start_dag("inner", data=data)
+
+def work(data, store, signal, context):
+    store.push("scan.points", 2)
+    signal.start_dag("other")
+    raise ValueError(data["sample"], store.get("scan"), signal.is_stopped)
+
+main, inner, other = Dag("main"), Dag("inner", autostart=False), Dag("other", autostart=False)
+main.define({PythonTask("start", start): None})
+inner.define({PythonTask("work", work, at_most_once=True): None})
+other.define({BashTask("greet", "echo hello $WHO", env={"WHO": "you"}): None})
+"""
+
+LARGE = """
+from meshflow import task, workflow
+
+TABLE = bytes(2_000_000)
+
+@task(queue="far")
+def frames():
+    return [bytes([number]) * 6_000_000 for number in range(3)]
+
+@task(queue="far")
+def dark():
+    return bytes(300_000)
+
+@task(queue="far")
+def flat():
+    return bytes(200_000)
+
+@task(queue="far")
+def size(frame):
+    return len(frame)
+
+@task(queue="far")
+def correct(frame, dark, table, after):
+    if frame[0] == 2:
+        raise ValueError(frame[-1], len(frame), len(dark), len(table))
+
+@workflow
+def large():
+    return correct.map(frames(), dark=dark(), table=TABLE, after=size(flat()))
+"""
+
+HALT = """
+from meshflow import task, workflow
+
+@task
+def fit(width):
+    area = width * 45
+    breakpoint()
+    return area > 0
+
+@workflow
+def halt():
+    return fit(123)
+"""
+
+
+def typing(mesh: RealMesh, text: str, *arguments: str) -> tuple[int, str]:
+    """The exit code and all output of `meshflow`, which gets this input."""
+    (temporary := mesh.work / "tmp").mkdir(exist_ok=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "meshflow", *arguments],
+        input=text,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        cwd=mesh.work,
+        env={**mesh.environment, "TMPDIR": str(temporary)},
+        timeout=4 * PATIENCE_S,
+    )
+    return done.returncode, done.stdout
+
+
+def failed(mesh: RealMesh, name: str, text: str) -> RunHandle:
+    run = mesh.client().submit(mesh.write(f"{name}.py", text), keep_going=True)
+    assert run.wait(4 * PATIENCE_S) is State.FAILED
+    return run
+
+
+def files_in(folder: Path) -> dict[Path, int]:
+    return {path: path.stat().st_mtime_ns for path in folder.rglob("*")}
+
+
+@pytest.fixture(autouse=True)
+def _own_temporary_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+
+@pytest.fixture
+def fits(calm: RealMesh) -> RunHandle:
+    calm.write("debugged_model.py", MODEL)
+    return failed(calm, "fits", FITS)
+
+
+def test_the_command_of_explain_opens_the_debugger_at_the_error(calm: RealMesh, fits: RunHandle) -> None:
+    command = calm.cli("explain", fits.id).stdout.splitlines()[-1]
+    assert command == f"  to debug: meshflow debug {fits.id} 'fit[2]'"
+    code, output = typing(calm, "p area + 1\nu\np offset * 7\nq\n", *shlex.split(command)[3:])
+    assert code == 3, output
+    (drawn,) = [line.text for line in fits.logs(task="fit[2]")]
+    assert all(text in output for text in (drawn, "ZeroDivisionError", "(Pdb) 4201", "(Pdb) 700")), output
+    assert "replay.py" not in output
+    assert not [*(calm.work / "tmp").glob("meshflow-debug-*")]
+
+
+def test_it_uses_the_edited_code_or_that_of_the_run(calm: RealMesh, fits: RunHandle) -> None:
+    calm.write("debugged_model.py", MODEL.replace("// width", "// (width or 1)"))
+    assert fits.debug("fit[2]")[0] == 4300
+    with pytest.raises(ZeroDivisionError) as raised:
+        fits.debug("fit", same_code=True)
+    assert traceback.extract_tb(raised.tb)[-1].line == "return area // width"
+    calm.write("fits.py", FITS.replace("offset=offset()", "offset=1"))
+    with pytest.raises(UsageError, match="no task 'fit' with the inputs"):
+        fits.debug()
+    (calm.work / "fits.py").unlink()
+    with pytest.raises(ZeroDivisionError):
+        fits.debug()
+
+
+def test_a_task_has_its_random_numbers_and_leaves_the_caller_as_it_was(
+    calm: RealMesh, fits: RunHandle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stale = type(sys)("debugged_model")
+    stale.__file__ = str(calm.work / "debugged_model.py")
+    monkeypatch.setitem(sys.modules, "debugged_model", stale)
+
+    def process() -> object:
+        return random.getstate(), dict(os.environ), [*sys.path], [*sys.meta_path], os.getcwd()
+
+    assert fits.debug("fit[0]") == fits.result("fit[0]")
+    before = process()
+    assert fits.debug("fit[1]", same_code=True) == fits.result("fit[1]")
+    assert process() == before
+    assert sys.modules["debugged_model"] is stale
+
+
+def test_a_task_that_cannot_be_run_is_refused(calm: RealMesh, fits: RunHandle) -> None:
+    with pytest.raises(NotFound, match="has no task 'fat'"):
+        fits.debug("fat")
+    with pytest.raises(NotFound, match="'total' has not started"):
+        fits.debug("total")
+    calm.write("debugged_model.py", MODEL.replace("// width", "// (width or 1)"))
+    retried = fits.retry()
+    assert retried.result(timeout=4 * PATIENCE_S) == 3
+    with pytest.raises(Ambiguous, match=re.escape("such as 'fit[0]'")):
+        retried.debug("fit")
+    with pytest.raises(NotFound, match="has failed; name one"):
+        retried.debug()
+    assert retried.debug("fit[1]") == fits.result("fit[1]")
+
+    async def debug() -> object:
+        async with AsyncClient(mesh=calm.connect().mesh) as client:
+            return await (await client.run(retried.id)).debug("total")
+
+    assert asyncio.run(debug()) == 3
+
+
+def test_a_profile_names_the_slow_function(calm: RealMesh, fits: RunHandle) -> None:
+    calm.write("debugged_model.py", MODEL.replace("    area =", "    __import__('time').sleep(0.05)\n    area ="))
+    code, output = typing(calm, "", "debug", f"{fits.id}/fit[0]", "--profile")
+    assert code == 0, output
+    assert re.search(r"\d\.\d{3} +1  height  debugged_model.py:5", output), output
+
+
+def test_steps_get_their_files_and_leave_the_volume_alone(calm: RealMesh, tmp_path: Path) -> None:
+    (volume := tmp_path / "volume").mkdir()
+    (volume / "raw.txt").write_text("counts\n")
+    run = failed(calm, "steps", STEPS.format(volume=str(volume)))
+    (volume / "note.txt").unlink()
+    before = files_in(volume)
+
+    code, output = typing(calm, 'eval "$(cat $HISTFILE)"; echo "code $?"; cat out/*; exit 5\n', "debug", run.id, "count")
+    assert code == 5, output
+    assert "cat upper.txt > out/" in output
+    assert "eiger\ncode 1\nCOUNTS\n" in output
+    (kept,) = (calm.work / "tmp").glob("meshflow-debug-*/work")
+    assert str(kept) in output
+    assert [path.name for path in kept.rglob("*.txt")] == ["a b.txt"]
+
+    code, output = typing(calm, "p open('copy.txt').read()\n", "debug", run.id, "copy")
+    assert (code, "(Pdb) 'COUNTS\\n'" in output) == (3, True), output
+    assert files_in(volume) == before
+
+    (volume / "mended").touch()
+    before = files_in(volume)
+    run.debug("copy")
+    assert files_in(volume) == before
+
+    (volume / "upper.txt").unlink()
+    code, output = typing(calm, "", "debug", run.id, "count")
+    assert (code, "'upper.txt'" in output, "retry the run" in output) == (3, True, True), output
+
+
+def test_writes_and_signals_stay_here_and_at_most_once_needs_consent(calm: RealMesh) -> None:
+    run = failed(calm, "nested", LIGHTFLOW)
+    dags = [*run.view().dags]
+    code, output = typing(calm, "y\n", "debug", run.id)
+    assert (code, "--rerun-at-most-once" in output) == (2, True), output
+    with pytest.raises(UsageError, match="at_most_once"):
+        run.debug("work")
+    with pytest.raises(ValueError, match="S43") as raised:
+        run.debug("inner:1/work", rerun_at_most_once=True)
+    assert raised.value.args == ("S43", {"points": [1, 2, 2]}, False)
+    assert (run.store.get("scan"), [*run.view().dags]) == ({"points": [1, 2]}, dags)
+    assert "hello you\n" in typing(calm, 'eval "$(cat $HISTFILE)"\n', "debug", run.id, "greet")[1]
+
+
+def test_large_inputs_outlive_the_node_on_which_the_task_failed(mesh: RealMesh) -> None:
+    mesh.start("home")
+    mesh.await_ready()
+    mesh.start("far", ["far"])
+    mesh.await_ready("far")
+    run = failed(mesh, "large", LARGE)
+    mesh.stop("far")
+    for same_code in (False, True):
+        with pytest.raises(ValueError, match=re.escape("(2, 6000000, 300000, 2000000)")):
+            run.debug(same_code=same_code)
+    with pytest.raises(NotFound, match="no longer stored: the result of 'flat'"):
+        run.debug("size")
+
+
+def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:
+    calm.write("halt.py", HALT)
+    _, output = typing(calm, "p area\nc\n", "run", "halt.py", "--debug")
+    assert all(text in output for text in ("`meshflow run --debug", "(Pdb) 5535", "completed here: True")), output
+    run = failed(calm, "halt", HALT)
+    assert "`meshflow debug RUN TASK`" in calm.cli("explain", run.id).stdout
+    code, output = typing(calm, "q\ny\n", "debug", run.id)
+    assert (code, "Traceback" in output) == (130, False), output
