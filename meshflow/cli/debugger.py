@@ -2,13 +2,15 @@
 
 import bdb
 import cProfile
+import operator
 import os
 import pdb
 import pstats
 import reprlib
-import sys
 import traceback
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from types import TracebackType
 from typing import Any
 
@@ -42,7 +44,7 @@ def debug_here(
         try:
             if has_shell(replay) and not profile:
                 return open_shell(replay, lambda text: click.echo(text, err=True))  # Not wrapped, to be copied.
-            value = _profiled(replay) if profile else replay.call()
+            value = replay.call(partial(_profiling, lists_functions=not has_shell(replay)) if profile else nullcontext)
         except BaseException as error:  # Also `sys.exit`, and Ctrl-C in a task that hangs.
             return _examine(error, replay, opens_debugger=not profile)
         shown = reprlib.Repr()
@@ -78,24 +80,23 @@ def _is_own(file: str) -> bool:
 def _from_user_code(trace: TracebackType | None) -> TracebackType | None:
     while trace is not None:
         file = trace.tb_frame.f_code.co_filename
-        if not _is_own(file) and trace.tb_frame.f_globals.get("__name__") not in ("contextlib", "cProfile"):
+        if not _is_own(file) and trace.tb_frame.f_globals.get("__name__") != "contextlib":
             break
         trace = trace.tb_next
     return trace
 
 
-def _profiled(replay: Replay) -> Any:
-    """Call the task, and print where the time went, however it ends."""
+@contextmanager
+def _profiling(*, lists_functions: bool) -> Iterator[None]:
+    """Print where the time of the block went, however it ends."""
     profiler, before = cProfile.Profile(), os.times()
     try:
-        return profiler.runcall(replay.call)
+        with profiler:
+            yield
     finally:
-        user, system, child_user, child_system, wall = (
-            now - then for now, then in zip(os.times(), before, strict=True)
-        )
-        sys.stdout.flush()
+        user, system, child_user, child_system, wall = map(operator.sub, os.times(), before)
         click.echo(f"{wall:.2f} s; CPU: {user + system:.2f} s in Python, {child_user + child_system:.2f} s in programs")
-        if not has_shell(replay):
+        if lists_functions:
             _print_functions(profiler)
 
 

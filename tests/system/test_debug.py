@@ -267,7 +267,9 @@ def test_steps_get_their_files_and_leave_the_volume_alone(calm: RealMesh, tmp_pa
     (volume / "note.txt").unlink()
     before = files_in(volume)
 
-    code, output = typing(calm, 'eval "$(cat $HISTFILE)"; echo "code $?"; cat out/*; exit 5\n', "debug", run.id, "count")
+    code, output = typing(
+        calm, 'eval "$(cat $HISTFILE)"; echo "code $?"; cat out/*; exit 5\n', "debug", run.id, "count"
+    )
     assert code == 5, output
     assert "cat upper.txt > out/" in output
     assert "eiger\ncode 1\nCOUNTS\n" in output

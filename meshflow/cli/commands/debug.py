@@ -15,7 +15,7 @@ from meshflow.views.references import LAST
 @click.option("--rerun-at-most-once", is_flag=True, help="Run a task with at_most_once without asking.")
 @mesh_options
 @click.pass_context
-def debug(ctx: click.Context, reference: str, task: str | None, **options: bool) -> None:
+def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bool) -> None:
     """Run one TASK of RUN here, with its inputs and your current code, and open the debugger where it fails or calls
     breakpoint(). For a task that runs commands, open a shell with its input files and its environment.
 

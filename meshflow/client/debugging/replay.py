@@ -13,8 +13,8 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -100,14 +100,16 @@ class Replay:
             data = self.task.bind_inputs(data)
         return data, self._store, self._signal, self._context
 
-    def call(self) -> Any:
-        """Run the task, and return its result. Raises what it raises."""
+    def call(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> Any:
+        """Run the task within `around`, and return its result. Raises what it raises."""
         if self.is_split:
             assert isinstance(self.task, Mappable)
             assert isinstance(self._job, TaskJob)
             split = split_of(self.task, self._job, self._files)[1]
             return split and split.rows
-        action, raised = self.task._run_with_callbacks(*self.arguments())
+        arguments = self.arguments()
+        with around():
+            action, raised = self.task._run_with_callbacks(*arguments)
         if raised is not None:
             raise raised
         dump_inline(action.data, max_bytes=sys.maxsize)  # A result that cannot be pickled fails a task, too.

@@ -45,21 +45,21 @@ def open_shell(replay: Replay, tell: Tell) -> int:
     shown, commands, cwd, env = _commands_of(replay)
     if not os.path.isdir(cwd or "."):
         raise WorkflowError(f"the folder {str(cwd)!r} of task {replay.task.name!r} does not exist on this host")
-    calls = []
+    calls, scripts = [], replay.folder / "code"  # It is removed in any case. Commands may contain passwords.
     for number, command in enumerate(commands, 1):
-        script = replay.folder / (f"command-{number}.sh" if len(commands) > 1 else "command.sh")
+        script = scripts / (f"command-{number}.sh" if len(commands) > 1 else "command.sh")
         script.write_bytes(os.fsencode(f"{shell_text(command)}\n"))
         needs_bash = isinstance(command, str) and bash_syntax(getattr(command, "source", command))
         calls.append(f"{'bash' if needs_bash else '/bin/sh'} {shlex.quote(str(script))} </dev/null")
-    history = replay.folder / "history"
-    history.write_text(" && ".join(calls) + "\n")
+    history = scripts / "history"
+    history.write_bytes(os.fsencode(" && ".join(calls) + "\n"))
     tell(f"a shell in {os.path.abspath(cwd or '.')}, with the inputs and the environment of the task, which runs:")
     for text in shown:
         tell("\n".join(f"    {line}" for line in hide_passwords(text).splitlines()))
     tell(f"to run it (also with the up arrow): {' && '.join(calls)}\nto leave: exit")
-    own = {"TERM": os.environ.get("TERM", "dumb"), "HISTFILE": str(history), "PS1": "debug$ "}
+    env = {"TERM": os.environ.get("TERM", "dumb"), **env, "HISTFILE": str(history), "PS1": "debug$ "}
     bash = shutil.which("bash")
-    return subprocess.call([bash, "--norc"] if bash else ["/bin/sh"], cwd=cwd, env={**own, **env})
+    return subprocess.call([bash, "--norc"] if bash else ["/bin/sh"], cwd=cwd, env=env)
 
 
 def _commands_of(replay: Replay) -> _Commands:
