@@ -316,7 +316,7 @@ def test_failed_attempt_shows_node_exit_cause_user_frames_and_last_output(run: R
     ]
     first, *rest = [line.strip() for line in run("explain", "bash/put").stdout.splitlines()]
     assert first.startswith("task 'put' failed on alice: the task process was killed by SIGSEGV")
-    assert rest == details
+    assert rest == [*details, f"to debug: meshflow debug {OPEN.run} put"]
     assert [line.strip() for line in run("logs", "bash", "--errors").stdout.splitlines()][1:] == [end.reason, *details]
     assert document(run("explain", "bash/put", "-o", "json"))["last_output"][-1] == "reading"
     assert document(run("logs", "bash", "--errors", "-o", "json"))["items"][0]["last_output"][-1] == "reading"

@@ -33,7 +33,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, value_of
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_inline
-from meshflow.pickling import random_streams, run_data
+from meshflow.pickling import class_states, random_streams, run_data
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.profile import profile_of
@@ -211,6 +211,7 @@ def _restored_process(*, keeps_sources: bool) -> Iterator[None]:
         importer.provider = diversion.volume = module_state.current = None
         job_needs.granted, misfit.submitted, sys.path[:] = "", submitted, path
         task_notes.pending.clear()
+        class_states.task_classes.clear()
         settings.apply({})
         random_streams.begin("")
         for state, generator in zip(states, generators, strict=True):
