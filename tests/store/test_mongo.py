@@ -328,14 +328,15 @@ def test_consecutive_requests_of_a_kind_are_one_command(store: MongoStore, mongo
 
 
 def test_a_long_batch_is_divided_so_that_a_slow_server_answers_each_command_in_time(
-    store: MongoStore, mongod: MongodStandIn
+    store: MongoStore, mongod: MongodStandIn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("meshflow.store.mongo_requests._MAX_WRITES", 4)
     ask(store, create())
     mongod.commands.clear()
-    assert store.perform([ExtendField(RUN, "data", "list", (n,), str(n)) for n in range(300)]) == [True] * 300
+    assert store.perform([ExtendField(RUN, "data", "list", (n,), str(n)) for n in range(10)]) == [True] * 10
     updates = [each["updates"] for each in mongod.commands if each.get("update") == "workflow-data"]
-    assert [*map(len, updates)] == [128, 128, 44]
-    assert ask(store, GetField(RUN, "data", "list")) == (True, [*range(300)])
+    assert {*map(len, updates)} == {4, 2}  # The driver may repeat a command.
+    assert ask(store, GetField(RUN, "data", "list")) == (True, [*range(10)])
 
 
 def test_follow_ups_share_the_commit_and_stop_at_a_refused_append(store: MongoStore, mongod: MongodStandIn) -> None:
