@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Self, Unpack
+from typing import Any, ClassVar, Self, Unpack
 
 from meshflow.errors import UsageError
 from meshflow.models import job_needs
@@ -46,9 +46,6 @@ from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.output_files import declared_outputs, record_outputs, user_values, without_files
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
-
-if TYPE_CHECKING:
-    pass
 
 _NOT_FINGERPRINTED = (
     *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary", "_scratch"),
