@@ -43,7 +43,7 @@ _COMMON = ("--csv", "-c", "50", "-r", "1000")
 
 ONE, THREE, REDIS = "one node", "three nodes", "redis-server"
 _TARGETS = {"SET -c 50": 60_000, "GET -c 50": 60_000, "SET -P 16": 400_000, "GET -P 16": 400_000}
-"""For one node, from issue 5."""
+"""Requests a second, for one node."""
 _COUNTS = {ONE: (40_000, 300_000), THREE: (10_000, 100_000), REDIS: (40_000, 300_000)}
 """Requests of each kind, and of each kind with `_PACKED`: enough for about a second."""
 

@@ -45,7 +45,7 @@ def document(name: str) -> str:
 @functools.cache
 def all_documents() -> str:
     """The text of all documents, one after the other."""
-    names = ["README.md", "ARCHITECTURE.md", "PROTOCOL.md"]
+    names = ["README.md", "ARCHITECTURE.md", "PROTOCOL.md", "CONTRIBUTING.md"]
     names += [path.relative_to(ROOT).as_posix() for path in sorted((ROOT / "docs").glob("*.md"))]
     return "\n".join(map(document, names))
 
@@ -230,6 +230,11 @@ def anchors(page: Path) -> list[str]:
     """What links call the headings of a page."""
     headings = HEADING.findall(FENCE.sub("", page.read_text()))
     return [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
+
+
+def test_the_manual_has_fewer_than_60000_words() -> None:
+    """Counted as by `wc -w`. CONTRIBUTING.md says how to make room."""
+    assert sum(len(page.read_text().split()) for page in [ROOT / "README.md", *ROOT.glob("docs/*.md")]) < 60_000
 
 
 def test_every_page_is_in_the_navigation_once() -> None:

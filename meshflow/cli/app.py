@@ -69,7 +69,7 @@ COMMANDS = {
     "deploy": Entry("deploy:deploy", "Print a file that starts nodes with systemd, Kubernetes or Slurm.", SETUP),
     "doctor": Entry("doctor:doctor", "Check ports, versions, clocks, disks and shared folders of the hosts.", SETUP),
     "version": Entry("about:version", "Show the version.", SETUP),
-    "help": Entry("about:help_", "Help on a command, or on exit-codes, json or refs.", SETUP),
+    "help": Entry("about:help_", "Help on a command, or on exit-codes, json, reasons or refs.", SETUP),
     "chaos": Entry("chaos:chaos", "Cause failures in a test mesh, and check that no run is lost.", SETUP),
     "ext": Entry("ext:ext", "Call a command of an extension.", SETUP),
     "workflow": Entry("lightflow:workflow", "Lightflow's spelling of workflows, submit, stop and status.", ""),

@@ -16,6 +16,7 @@ from meshflow.cli import _encode_error
 from meshflow.cli.app import COMMANDS
 from meshflow.client.exit_codes import MEANINGS, ExitCode, exit_code_for_error, exit_code_for_state
 from meshflow.config.settings import Settings
+from meshflow.core.reasons import CODES
 from meshflow.errors import (
     ConfigLoadError,
     StoreUnavailable,
@@ -162,6 +163,10 @@ def test_every_exit_code_is_explained(run: Run) -> None:
     assert list(MEANINGS) == list(ExitCode)
     text = run("help", "exit-codes").stdout
     assert all(f"{code.value}  {code.name.lower()}" in text for code in ExitCode)
+
+
+def test_every_code_of_a_reason_is_explained(run: Run) -> None:
+    assert dict(line.split(maxsplit=1) for line in run("help", "reasons").stdout.splitlines()) == CODES
 
 
 @pytest.mark.parametrize("topic", [("json",), ("refs",), ("submit",), ("config", "show")])

@@ -10,7 +10,6 @@ from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.views.run import DagView, RunView, TaskView
 from tests.core.builders import dag
-from tests.source_tree import ROOT
 
 IDLE = Node("lab1", ("workflow", "dag", "task"), 2, ())
 BUSY = IDLE._replace(running=("fit", "scan"))
@@ -127,11 +126,6 @@ def test_a_run_that_failed_names_the_task() -> None:
     part.tasks = [waiting(state=State.FAILED, reason="ValueError: no"), waiting(state=State.STOPPED)]
     reason = of_run(a_run(state=State.FAILED, reason="task 'fit' failed", dags={"d:1": part}), [], NOW)
     assert codes(reason) == ("failed", ["failed"])
-
-
-def test_cli_manual_documents_every_reason_code() -> None:
-    page = (ROOT / "docs" / "cli.md").read_text()
-    assert all(f"| `{code}` | {meaning} |" in page for code, meaning in CODES.items())
 
 
 def test_retry_reason_shows_time_and_adds_date_on_another_day() -> None:

@@ -1,4 +1,4 @@
-"""The table of commands in the documents says what there is."""
+"""The list of commands in the documents says what there is."""
 
 from tests.suites.commands import PAGE, facts, filled, here
 from tests.suites.differences import DIFFERENCES

@@ -1,4 +1,4 @@
-"""The table of commands in `docs/redis-commands.md`, between `<!-- commands -->` and `<!-- /commands -->`.
+"""The list of commands in `docs/redis-commands.md`, between `<!-- commands -->` and `<!-- /commands -->`.
 
     python -m tests.suites.commands            # write it
     python -m tests.suites.commands --count    # first look again which commands Redis has, and how tests end
@@ -15,6 +15,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import textwrap
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -35,9 +36,8 @@ PLUGIN = Path(__file__).parent / "plugin"
 _PLACE = re.compile(r"(<!-- commands -->\n).*?(<!-- /commands -->)", re.DOTALL)
 
 _ABOUT = """\
-All commands of Redis 7.0. *Tests* counts the tests of redis-py (the Redis client for Python) that use a command and
-pass on a mesh. `3 of 4` means that one of four tests fails here, but passes with Redis. *This node* is the node that
-your program is connected to.
+These are all commands of Redis 7.0. *This node* is the node that your program is connected to.
+[commands.json](../tests/suites/commands.json) counts for each command the tests of redis-py that pass and fail here.
 """
 
 Counts = dict[str, list[int]]
@@ -52,18 +52,18 @@ def main() -> None:
         FACTS.write_text(_as_lines(count()), encoding="utf-8")
     old = PAGE.read_text(encoding="utf-8") if PAGE.exists() else ""
     if not _PLACE.search(old):
-        print(f"{PAGE.relative_to(ROOT)} has no place for it:\n\n{table()}")
+        print(f"{PAGE.relative_to(ROOT)} has no place for it:\n\n{listing()}")
         return
     PAGE.write_text(filled(old), encoding="utf-8")
     print(f"{PAGE.relative_to(ROOT)}: {'up to date' if filled(old) == old else 'written'}")
 
 
-# --- the table ---
+# --- the list ---
 
 
 def filled(text: str) -> str:
-    """The page with the table as it should be."""
-    return _PLACE.sub(lambda place: place[1] + table() + place[2], text)
+    """The page with the list as it should be."""
+    return _PLACE.sub(lambda place: place[1] + listing() + place[2], text)
 
 
 def facts() -> dict[str, Counts]:
@@ -77,23 +77,35 @@ def here() -> set[str]:
     return {command.name for command in COMMANDS.values()}
 
 
-def table() -> str:
-    """All commands of Redis, a table for each type."""
-    known, parts = here(), [_ABOUT]
+def listing() -> str:
+    """All commands of Redis: by type those that work as there, and the others by their difference."""
+    known = here()
+    same: dict[str, list[str]] = {}
+    different: dict[str, list[str]] = {}
+    missing: dict[str, list[str]] = {}
     for group, commands in facts().items():
-        has = sum(name in known for name in commands)
-        parts.append(f"**{group.replace('-', ' ').capitalize()}**: {has} of {len(commands)}\n")
-        parts.append("| command | here | tests | difference |\n|---|---|---:|---|")
-        parts += [_row(name, counts, is_here=name in known) for name, counts in commands.items()]
-        parts.append("")
-    return "\n".join(parts)
+        for name in commands:
+            if name not in known:
+                missing.setdefault(DIFFERENCES[name], []).append(name)
+            elif name in DIFFERENCES:
+                different.setdefault(DIFFERENCES[name], []).append(name)
+            else:
+                same.setdefault(group.replace("-", " ").capitalize(), []).append(name)
+    sections = {
+        "As in Redis": [f"**{group}:** {_spelled(names)}" for group, names in same.items()],
+        "With a difference": [f"{_spelled(names)}: {text}" for text, names in different.items()],
+        "Missing": [f"{_spelled(names)}: {text}" for text, names in missing.items()],
+    }
+    return _ABOUT + "".join(f"\n## {title}\n\n{_as_list(items)}" for title, items in sections.items())
 
 
-def _row(name: str, counts: list[int], *, is_here: bool) -> str:
-    passed, failed = counts
-    tests = f"{passed} of {passed + failed}" if failed else str(passed or "")
-    return (
-        f"| {name.replace('|', ' ').upper()} | {'yes' if is_here else 'no'} | {tests} | {DIFFERENCES.get(name, '')} |"
+def _spelled(names: list[str]) -> str:
+    return ", ".join(name.replace("|", " ").upper() for name in names)
+
+
+def _as_list(items: list[str]) -> str:
+    return "".join(
+        textwrap.fill(f"- {item}.", 120, subsequent_indent="  ", break_on_hyphens=False) + "\n" for item in items
     )
 
 

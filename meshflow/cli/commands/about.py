@@ -8,6 +8,7 @@ from meshflow.cli.base import command, output_option
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document
 from meshflow.client.exit_codes import MEANINGS
+from meshflow.core.reasons import CODES
 from meshflow.version import __version__
 
 JSON_HELP = """\
@@ -48,13 +49,16 @@ def version(output: str) -> None:
 @click.argument("topic", nargs=-1)
 @click.pass_context
 def help_(ctx: click.Context, topic: tuple[str, ...]) -> None:
-    """Help on a command, or on exit-codes, json or refs."""
+    """Help on a command, or on exit-codes, json, reasons or refs."""
     match topic:
         case ("exit-codes",):
             for code, meaning in MEANINGS.items():
                 click.echo(f"{int(code):>4}  {code.name.lower():12}  {meaning}")
         case ("json",):
             click.echo(JSON_HELP, nl=False)
+        case ("reasons",):
+            for name, meaning in CODES.items():
+                click.echo(f"{name:22}  {meaning}")
         case ("refs",):
             click.echo(REFERENCE_HELP, nl=False)
         case _:
@@ -69,7 +73,7 @@ def _show_help(ctx: click.Context, words: tuple[str, ...]) -> None:
     for word in words:
         inner = found.get_command(context, word) if isinstance(found, click.Group) else None
         if inner is None:
-            ctx.fail(f"no help on {' '.join(words)!r}; topics are commands, exit-codes, json and refs")
+            ctx.fail(f"no help on {' '.join(words)!r}; topics are commands, exit-codes, json, reasons and refs")
         context = click.Context(inner, parent=context, info_name=word)
         found = inner
     click.echo(found.get_help(context))

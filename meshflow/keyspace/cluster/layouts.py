@@ -3,8 +3,8 @@
 One keeper leads all keys, because most programs use several of them together, in transactions or in Lua. It remains the
 leader as long as it lives. Copies are on other hosts if possible.
 
-Keepers of commit 0cdfa20 have distributed the keys over 256 shards, and such a layout may still be on the disk. The
-next one has a single leader, which restores the saved keys.
+Keepers from before version 0.1.0 have distributed the keys over 256 shards, and such a layout may still be on the disk.
+The next one has a single leader, which restores the saved keys.
 """
 
 from collections.abc import Collection, Sequence
@@ -23,7 +23,7 @@ def first(keeper: Keeper) -> Layout:
 
 
 def is_sharded(layout: Layout) -> bool:
-    """Whether the layout has several leaders, as keepers of commit 0cdfa20 have arranged it."""
+    """Whether the layout has several leaders, as keepers from before version 0.1.0 have arranged it."""
     return len(layout.shards) > 1
 
 
