@@ -67,7 +67,7 @@ class Uploads(FileStates):
         path = self._draft_path()
         with self._translate_errors("written to"):
             self._make_folder(path)
-            self._fs.pipe_file(path, b"?")  # An empty PUT can stall a connection to S3 (botocore, issue 3755).
+            self._fs.pipe_file(path, b"?")  # An empty PUT can stall a connection to S3 (a fault of botocore).
             with suppress(Exception):
                 self._fs.rm_file(path)
         _writable.add(self._volume.url)

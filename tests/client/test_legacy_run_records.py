@@ -1,4 +1,4 @@
-"""What the record of a run of 0cdfa20 lacks is found out from its code."""
+"""What the record of a run from before 0.1.0 lacks is found out from its code."""
 
 from pathlib import Path
 

@@ -156,7 +156,7 @@ def _tried(call: Any, *arguments: Any) -> Any:
 
 
 def test_keys_saved_by_older_version_are_readable(mesh: RealMesh) -> None:
-    """The archive has what two nodes of commit 0cdfa20 left, each with half of the keys, when they were killed."""
+    """The archive has what two nodes before 0.1.0 left, each with half of the keys, when they were killed."""
     state = mesh.folder / "state" / "default"
     state.mkdir(mode=0o700)
     with tarfile.open(Path(__file__).with_name("keyspace-0cdfa20.tar.xz")) as archive:
@@ -173,7 +173,7 @@ def test_keys_saved_by_older_version_are_readable(mesh: RealMesh) -> None:
 
 
 def test_saved_keys_are_reclaimed_from_a_host_that_is_lost(mesh: RealMesh) -> None:
-    """A new disk with the old store is also what a restore of commit dbb4b7f has left."""
+    """A new disk with the old store is also what a restore of version 0.2.0 has left."""
     (port,) = started(mesh, "a")
     assert connected(port).set("key", "saved")
     mesh.stop("a")

@@ -1,4 +1,4 @@
-"""Keepers of commit 0cdfa20 have spread the keys over several leaders. Their layout may still be on the disk."""
+"""Keepers before 0.1.0 have spread the keys over several leaders. Their layout may still be on the disk."""
 
 import random
 from typing import Any
