@@ -60,6 +60,13 @@ def label_of(values: Mapping[str, object], most: int = 80) -> str:
     return _join([f"{_line(str(name))}={_shorten(_text(each, name), width)}" for name, each in values.items()], most)
 
 
+def arguments_label(arguments: Sequence[object], keywords: Mapping[str, object]) -> str:
+    """The arguments of a call."""
+    texts = [_shorten(_text(each, ""), _VALUE_CHARS) for each in arguments[:_MAX_ITEMS]]
+    more = [_ELLIPSIS] if len(arguments) > _MAX_ITEMS else []
+    return ", ".join([*texts, *more, *([label_of(keywords)] if keywords else [])])
+
+
 def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
     """A label for each row of equally long columns. What all rows have in common gives way to what differs."""
     found = [field for name, cells in columns.items() for field in _fields(name, cells)]

@@ -166,5 +166,8 @@ def show_reason(reason: Reason, now: float, indent: str = "", *, with_details: b
         echo(f"{indent}  {line}")
     for each in reason.because:
         show_reason(each, now, f"{indent}  ", with_details=with_details)
+    for process in reason.processes:
+        for line in process.lines():
+            echo(f"{indent}  {line}")
     if reason.fix:
         click.echo(f"{indent}  to go on: {click.style(reason.fix, bold=True)}")  # One line, to be copied.

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from meshflow.core.reasons import Reason
+from meshflow.core.reasons import Process, Reason
 from meshflow.core.run import notes
 from meshflow.ids import NodeId, RunId, flow_run_id, is_calls
 from meshflow.labels import label_of, without_colors, without_secrets
@@ -381,7 +381,13 @@ def reason_document(reason: Reason) -> Document:
         "because": [reason_document(each) for each in reason.because],
         "traceback": reason.traceback or None,
         "last_output": list(reason.last_output),
+        "processes": [*map(process_document, reason.processes)],
     }
+
+
+def process_document(process: Process) -> Document:
+    """The process of a running task in JSON."""
+    return {**process._asdict(), "programs": list(process.programs), "text": str(process)}
 
 
 def plan_document(plan: "Plan") -> Document:

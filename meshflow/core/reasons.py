@@ -21,7 +21,7 @@ from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking
+from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking, size_text
 from meshflow.protocol.structs import Struct, replace
 
 CODES = {
@@ -64,6 +64,28 @@ _MAX_NAMED = 3
 NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
 
 
+class Process(NamedTuple):
+    """The process of a running task, together with those below it."""
+
+    task: str
+    host: str
+    pid: int
+    memory_bytes: int
+    cpus: float
+    """The cores that they use at the moment."""
+    programs: tuple[str, ...]
+    stack: str
+
+    def __str__(self) -> str:
+        use = f"{size_text(self.memory_bytes)} of memory, {self.cpus:.0%} CPU" if self.memory_bytes else "use unknown"
+        programs = f"; it runs {', '.join(self.programs)}" if self.programs else ""
+        return f"{self.task!r} is process {self.pid} on host {self.host}: {use}{programs}"
+
+    def lines(self) -> list[str]:
+        """The sentence and the stack."""
+        return [str(self), *(f"  {line}" for line in self.stack.splitlines())]
+
+
 class Reason(Struct):
     """Why `subject` is in its state."""
 
@@ -85,6 +107,8 @@ class Reason(Struct):
     """For a task whose last attempt has failed: the lines of the user's code that led to the error."""
     last_output: tuple[str, ...] = ()
     """The last lines that this attempt has printed, if the view has read them."""
+    processes: tuple[Process, ...] = ()
+    """Those of the tasks that have run longest, if the view has asked for them."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.text}"
@@ -100,6 +124,7 @@ class Reason(Struct):
         """The sentence with its details, its causes, and the command that helps."""
         lines = [f"{indent}{self}", *(f"{indent}  {line}" for line in failure_lines(self.traceback, self.last_output))]
         lines += [line for each in self.because for line in each.lines(f"{indent}  ")]
+        lines += [f"{indent}  {line}" for each in self.processes for line in each.lines()]
         return [*lines, f"{indent}  to go on: {self.fix}"] if self.fix else lines
 
     @property

@@ -36,6 +36,7 @@ from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
+from meshflow.protocol.client_messages import AskVitals
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
@@ -301,6 +302,9 @@ class NodeLoop:
             if isinstance(message, AskInspection):
                 self._inspectors.handle(sender, message)
                 continue
+            if isinstance(message, AskVitals):
+                self._supervisor.vitals(message, partial(self._send_now, sender))
+                continue
             effects = self.node.handle(sender, message, now)
             needs_turn |= not (isinstance(message, MembershipMessage) and all(type(each) is Send for each in effects))
             self._perform(effects)
@@ -313,8 +317,9 @@ class NodeLoop:
         return needs_turn or has_lost_any
 
     def _send_now(self, to: NodeId, message: Message) -> None:
-        self.transport.send(to, message)
-        self._wake()
+        if not self._is_closed:
+            self.transport.send(to, message)
+            self._wake()
 
     # --- effects ---
 

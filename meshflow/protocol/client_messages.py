@@ -65,6 +65,25 @@ class AskStatus(Struct, tag=23):
     with_demand: bool = False
 
 
+class AskVitals(Struct, tag=54):
+    """Tell me what the process of this attempt does now. Answered by Vitals."""
+
+    number: int
+    attempt: Attempt
+
+
+class Vitals(Struct, tag=55):
+    """A task process, together with the processes below it."""
+
+    number: int
+    pid: int = 0
+    """0: the attempt runs in none."""
+    memory_bytes: int = 0
+    cpus: float = 0.0
+    programs: tuple[str, ...] = ()
+    stack: str = ""
+
+
 class OpenCalls(Struct, tag=78):
     """The calls of one function that a client has not got the results of."""
 

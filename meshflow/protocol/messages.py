@@ -10,12 +10,14 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
 from meshflow.protocol.client_messages import (
     AskStatus,
+    AskVitals,
     Drain,
     Draining,
     NodeStatus,
     OpenCalls,
     StoreAnswers,
     StoreAsk,
+    Vitals,
     Watch,
     Watched,
 )
@@ -387,6 +389,8 @@ Message = (
     | Watched
     | AskStatus
     | NodeStatus
+    | AskVitals
+    | Vitals
     | Drain
     | Draining
     | AskKeys

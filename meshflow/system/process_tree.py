@@ -4,6 +4,7 @@ import fcntl
 import os
 import re
 import signal
+import socket
 import struct
 import sys
 import termios
@@ -22,9 +23,11 @@ if TYPE_CHECKING:
 # From <linux/prctl.h>; the standard library has no binding.
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_PTRACER = 0x59616D61
 
 # Places in `_stat_of`, and a flag there: proc_pid_stat(5).
 _PARENT, _FLAGS, _START_TIME, _START_CODE, _ENV_START, _ENV_END = 1, 6, 19, 23, 47, 48
+_CPU_TIMES = slice(11, 15)
 _PF_EXITING = 4
 
 SIGNAL_SPREAD_S = 0.5
@@ -54,6 +57,13 @@ def adopt_orphans() -> None:
     """Become the parent of all descendants that lose their own parent. So all of them stay within reach, whatever their
     session."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def allow_reading_by_peer(channel: socket.socket) -> None:
+    """Let the process that has made this pair of sockets, and its programs, read the memory of this one. With Yama, as
+    on Ubuntu, only ancestors may."""
+    peer = int.from_bytes(channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _INT_BYTES), sys.byteorder)
+    _libc().prctl(_PR_SET_PTRACER, peer, 0, 0, 0)  # Without Yama it fails, and is not needed.
 
 
 def raise_oom_score() -> None:
@@ -150,6 +160,13 @@ def age_s() -> float:
     with suppress(OSError, AttributeError):
         started_at = int(_stat_of(os.getpid())[_START_TIME]) / os.sysconf("SC_CLK_TCK")
         return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - started_at)
+    return 0.0
+
+
+def cpu_s(pid: int) -> float:
+    """The processor time of a process, and of the children that it has waited for; 0: it is gone."""
+    with suppress(OSError):
+        return sum(map(int, _stat_of(pid)[_CPU_TIMES])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 

@@ -20,6 +20,7 @@ from meshflow.client.documents import (
     node_document,
     plan_document,
     pool_document,
+    process_document,
     reason_document,
     redacted_arguments,
     replication_document,
@@ -37,6 +38,7 @@ from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Usage
 from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, store_error_of, wait_reasons
+from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
@@ -405,7 +407,10 @@ def task(context: QueryContext, request: QueryRequest) -> Document:
             raise UsageError(f"task is {name!r}; name one task as DAG/NAME")
         dag, task = (found[0][0].name, found[0][0].tasks[found[0][1]].name) if found else name.partition("/")[::2]
         events = cached.attempts([(dag, task)])[dag, task]
-        return task_detail(cached, [] if cached.view.state.is_final else context.client.nodes(), dag, task, events)
+        reports = [] if cached.view.state.is_final else context.client.nodes()
+        detail, running = task_detail(cached, reports, dag, task, events), running_tasks(cached.view, reports, found)
+    detail["explanation"]["processes"] = [*map(process_document, processes_of(context.client.mesh, running))]
+    return detail
 
 
 def task_detail(

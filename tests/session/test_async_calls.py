@@ -129,7 +129,7 @@ def test_gather_raises_first_error_at_once_without_logging_later_ones() -> None:
         gathering = asyncio.ensure_future(gather([long, bad, worse]))
         await asyncio.sleep(0)
         settle(sender.calls[1], ValueError("bad"))
-        with pytest.raises(ValueError, match="bad"):
+        with pytest.raises(ValueError, match=r"bad\ngathered at index 1 of 3 calls: abs\(1\)$"):
             await gathering
         assert not long.done()
         settle(sender.calls[2], ValueError("worse"))

@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Sequence
 from concurrent import futures
 from dataclasses import fields
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
@@ -171,3 +172,22 @@ def test_interrupting_result_iterator_cancels_calls(calls: Calls) -> None:
 def test_typed_options_match_call_options_fields() -> None:
     *plain, last, _home, _environment = [field.name for field in fields(CallOptions)]
     assert (list(Options.__annotations__), last) == ([*NeedOptions.__annotations__, *plain], "resources")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "keywords", "shown"),
+    [
+        (("S41", 8.05), {}, "S41, 8.05"),
+        ((Path("scans/a.h5"),), {"token": "secret"}, "scans/a.h5, token=***"),
+        ((Point(1, 2),), {}, "..."),
+        (("x" * 5000,), {}, "..."),
+    ],
+)
+def test_error_of_gather_names_its_call(calls: Calls, sender: FakeSender, arguments, keywords, shown) -> None:
+    good, bad = submit(calls, 1), submit(calls, *arguments, **keywords)
+    settle(sender.made[0], True, 1)
+    settle(sender.made[1], False, ValueError("no peak"))
+    for awaited, place in (([good, bad], "1 of 2"), ([good, good, bad], "2 of 3")):
+        with pytest.raises(ValueError, match="no peak") as raised:
+            gather(awaited)
+        assert raised.value.__notes__ == [f"gathered at index {place} calls: {bad.call.function.name}({shown})"]

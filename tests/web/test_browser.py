@@ -279,6 +279,9 @@ def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page
     page.goto("#/nodes")
     page.locator(".slot.busy").click()
     expect(panel(page, "Output")).to_contain_text("waiting for first")
+    expect(panel(page, "Now")).to_contain_text(
+        re.compile(r"is process \d+ on host .* of memory.*gated.py.*in hold", re.S)
+    )
     mesh.write("a.first", "")
     expect(panel(page, "Output")).to_contain_text("waiting for second")
     press(page, "Pause")

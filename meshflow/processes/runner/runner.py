@@ -147,6 +147,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
             os.close(pipe)
         progress = Progress(endpoints.progress)
         jobs, channel = _NodeSocket(fileno=endpoints.jobs), _NodeSocket(fileno=endpoints.channel)
+        process_tree.allow_reading_by_peer(channel)
         link = node_link = NodeLink(jobs, channel, progress)
         module_count = len(sys.modules)
         runner.attach(link, progress)

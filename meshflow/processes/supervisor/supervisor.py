@@ -43,7 +43,7 @@ from meshflow.processes.supervisor.preparation import Preparation
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.client_messages import StoreAnswers
+from meshflow.protocol.client_messages import AskVitals, StoreAnswers, Vitals
 from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
@@ -194,10 +194,22 @@ class Supervisor:
             if isinstance(assignment.job, ChainJob) and attempt != assignment.attempt:  # Its later tasks do not start.
                 split.divide(self._loop, process, assignment, partial(self._divide, assignment))
 
-    def kill(self, attempt: Attempt, reason: str, grace_s: float) -> None:
+    def vitals(self, ask: AskVitals, then: Callable[[Vitals], object]) -> None:
+        """Call `then` soon with the answer."""
+        from meshflow.processes.supervisor.vitals import read_vitals  # A node starts without it.
+
+        def answer(found: Vitals) -> None:
+            then(found if self._running_pid(ask.attempt) else Vitals(ask.number))
+
+        if pid := self._running_pid(ask.attempt):
+            read_vitals(ask.number, pid, answer)
+        else:
+            then(Vitals(ask.number))
+
+    def kill(self, attempt: Attempt, reason: str, grace_s: float, *, with_stack: bool = False) -> None:
         """End a task and all processes that it started: SIGTERM, and SIGKILL after `grace_s`. It then finishes as
         FAILED with `reason`, whatever it does after the signal. For a task that is already being killed, this has no
-        effect."""
+        effect. `with_stack`: the reason also says where the task was."""
         if process := self._process_of(attempt):
             if process.end_reason and attempt == self._jobs[attempt].attempt:
                 self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: reason}
@@ -216,11 +228,25 @@ class Supervisor:
             process.end_reason = reason
             process.progress.halt(assignment.first_number)  # The task may still end normally.
             self._allocator.requeue(self._singles(assignment, assignment.ended_count + 1))
-            self._pool.terminate(process, grace_s)
+            if with_stack and (pid := self._pool.process_id(process)):
+                self._terminate_with_stack(process, pid, grace_s)
+            else:
+                self._pool.terminate(process, grace_s)
         else:
             assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
             split.divide(self._loop, process, assignment, partial(self._kill_pending, assignment, attempt, grace_s))
         self._allocator.place()
+
+    def _terminate_with_stack(self, process: TaskProcess, pid: int, grace_s: float) -> None:
+        from meshflow.processes.supervisor.vitals import read_stack  # A node starts without it.
+
+        def terminate(stack: str) -> None:
+            if process.number in self._allocator.busy:
+                process.end_reason += stack and f"\n{stack}"
+                self._pool.terminate(process, grace_s)
+
+        self._pool.withdraw(process)
+        read_stack(pid, terminate)
 
     def check_memory(self, limit_bytes: int, *, spares_last: bool) -> None:
         """End a task if all together use more than the limit. `spares_last`: unless no other one runs."""
@@ -263,6 +289,15 @@ class Supervisor:
         """The process that has an attempt; None: the attempt waits, or has ended."""
         assignment = self._jobs.get(attempt)
         return None if assignment is None else self._allocator.busy.get(assignment.process)
+
+    def _running_pid(self, attempt: Attempt) -> int:
+        """That of the process which runs an attempt now; 0: there is none."""
+        process = self._process_of(attempt)
+        if process is None:
+            return 0
+        process.drain()
+        is_running = process.head is not None and process.head.attempt == attempt
+        return self._pool.process_id(process) if is_running else 0
 
     def _singles(self, assignment: Assignment, start: int) -> list[Assignment]:
         """Divide a pack into single tasks, beginning at a place. In a chain, only the first of them can be a single
@@ -388,7 +423,7 @@ class Supervisor:
             ):
                 reason = f"ran longer than its timeout of {limit_s:g} s"
                 how = (assignment.attempt, reason, self._settings.kill_grace_s)
-                assignment.timeout = self._loop.call_later(limit_s, self.kill, *how)
+                assignment.timeout = self._loop.call_later(limit_s, partial(self.kill, *how, with_stack=True))
             case GroupJob() | BatchJob(calls=[_, _, *_]):
                 pid = self._pool.process_id(process)
                 split.watch(self._loop, process, assignment, pid, partial(self._divide, assignment))

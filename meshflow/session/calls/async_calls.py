@@ -26,6 +26,7 @@ from meshflow.packing.placeholders import extract_futures, is_future
 from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.calls.calls import BaseCallScope, Calls, CallSender, results_of, trace_calls, traced_since
+from meshflow.session.calls.failed_call import name_call
 from meshflow.session.calls.future import CallFuture, CallStatus
 from meshflow.sources.program import ProgramCode
 
@@ -279,6 +280,8 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         async with aclosing(as_completed(awaited)) as completed:
             async for future in completed:
                 if not return_exceptions and (future.cancelled() or future.exception() is not None):
+                    if not future.cancelled() and (error := future.exception()) is not None:
+                        name_call(error, awaited, awaited.index(future))
                     awaited = [future]
                     break
         if held := [future for future in awaited if future._is_held and future._held is not None]:

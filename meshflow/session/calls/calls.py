@@ -53,6 +53,7 @@ from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
+from meshflow.session.calls.failed_call import name_call
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
 from meshflow.session.connection.call_results import settle
@@ -666,9 +667,15 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
     """The results of futures of either kind. With `cancelled`, the error for a cancelled future, errors are returned in
     place of results; otherwise the first one is raised."""
     __tracebackhide__ = True
-    if cancelled is None:
-        return list(map(methodcaller("result"), awaited))
-    return [cancelled() if future.cancelled() else _result_or_error(future) for future in awaited]
+    if cancelled is not None:
+        return [cancelled() if future.cancelled() else _result_or_error(future) for future in awaited]
+    results: list[Any] = []
+    try:
+        results += map(methodcaller("result"), awaited)
+    except Exception as error:
+        name_call(error, awaited, len(results))
+        raise
+    return results
 
 
 def _result_or_error(future: Any) -> Any:

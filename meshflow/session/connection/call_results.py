@@ -26,6 +26,10 @@ class Outcome(Protocol):
         """The call was cancelled by the program."""
 
 
+_SHOWN_BYTES = 2048
+"""Arguments up to this size stay with a failed call, so that its error can name them."""
+
+
 class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
@@ -55,7 +59,9 @@ def settle(call: Call, is_result: bool, value: Any) -> None:
     future: Any = call.mark
     if future is None:
         return
-    call.mark, call.data, call.inputs = None, b"", ()  # A kept future must not keep the arguments.
+    if is_result or type(call.data) is not bytes or len(call.data) > _SHOWN_BYTES:
+        call.data = b""  # A kept future must not keep the arguments.
+    call.mark, call.inputs = None, ()
     call.held = call.code_data = call.sent_files = None
     try:  # Every call comes here, and `suppress` would double the time.
         if is_result:

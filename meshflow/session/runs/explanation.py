@@ -32,7 +32,8 @@ from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
-from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.views.nodes import NodeReport, hindered_nodes
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, check_task
@@ -151,6 +152,18 @@ def explain_run(
             return explain_run(flow, reports, inner, with_output=with_output)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
+
+
+def explain_with_processes(run: "RunHandle", mesh: Mesh, task: str | None) -> Reason:
+    """`RunHandle.explain`."""
+    reports, view = mesh.nodes(), None
+    with suppress(StoreUnavailable, NoMesh):  # It is explained below.
+        view = run.view()
+    reason = explain_run(run, reports, task, view=view, with_output=True)
+    if view is None or reason.is_over:
+        return reason
+    places = None if task is None else TaskFinder(view).find(task)
+    return replace(reason, processes=processes_of(mesh, running_tasks(view, reports, places)))
 
 
 def _with_raises(reason: Reason, tasks: Sequence[Task]) -> Reason:

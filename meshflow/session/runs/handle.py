@@ -193,14 +193,14 @@ class RunHandle:
     def explain(self, task: str | None = None) -> "Reason":
         """Explain the state of the run, or of one of its tasks, with the same names as in `logs`. `str()` of the result
         is a sentence, `fix` a command that helps, and `because` contains the reasons behind it. For a failed task,
-        there are also `traceback` and `last_output`.
+        there are also `traceback` and `last_output`. For running ones, `processes` has host, pid, use and stack.
 
         Raises:
             NotFound: it has no such task.
         """
-        from meshflow.session.runs.explanation import explain_run
+        from meshflow.session.runs.explanation import explain_with_processes
 
-        return explain_run(self, self._client.mesh.nodes(), task, with_output=True)
+        return explain_with_processes(self, self._client.mesh, task)
 
     def wait(self, timeout: Duration | None = None, *, timeout_s: Duration | None = None) -> State:
         """Wait for the end of the run, and return its final state. With None there is no time limit. If the run waits

@@ -26,7 +26,7 @@ def test_task_over_its_timeout_is_killed(bench: SupervisorBench) -> None:
 
     ended = bench.run(hang, timeout_s=0.05)
 
-    assert (ended.state, ended.reason) == (State.FAILED, "ran longer than its timeout of 0.05 s")
+    assert (ended.state, ended.reason.splitlines()[0]) == (State.FAILED, "ran longer than its timeout of 0.05 s")
     assert bench.still_works()
 
 

@@ -221,7 +221,7 @@ def test_the_time_in_the_queue_is_not_part_of_a_timeout(
     assert second not in single.ends
 
     late_s[0] += 61.0
-    assert single.end(second).reason == "ran longer than its timeout of 60 s"
+    assert single.end(second).reason.startswith("ran longer than its timeout of 60 s")
 
 
 def test_recalled_job_has_its_timeout_cancelled(single: SupervisorBench, monkeypatch: pytest.MonkeyPatch) -> None:
