@@ -171,6 +171,13 @@ def open_client(config: "Config | None" = None) -> "Client":
     return Client(config or load_config())
 
 
+def open_reader(config: "Config | None" = None) -> "Client":
+    """As `open_client`, for a command that only reads runs. If no node is up, it reads the store of this host."""
+    from meshflow.client.client import Client
+
+    return Client(config or load_config(), offline=True)
+
+
 def named_runs(client: "Client", reference: str) -> list["RunRecord"]:
     """All open runs of the workflow with this name, or else the one run that `Client.run` finds."""
     return client.runs(is_open=True, workflow=reference) or [client.run(reference).record]

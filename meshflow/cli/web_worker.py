@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from meshflow.cli.base import command, mesh_options, open_client
+from meshflow.cli.base import command, mesh_options, open_reader
 from meshflow.client.documents import Document, run_document
 from meshflow.errors import UsageError
 from meshflow.strict_json import dumps
@@ -53,14 +53,14 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
         case "report":
             from meshflow.web.report import file_name, report
 
-            with open_client() as client:
+            with open_reader() as client:
                 run = client.run(request["run"])
                 body.write(report(client, run).encode())
             return attachment(file_name(run), "text/html; charset=utf-8")
         case "download":
             from meshflow.web.artifacts import download
 
-            with open_client() as client:
+            with open_reader() as client:
                 return attachment(download(client, client.run(request["run"]), request["query"], body))
         case _:
             body.write(dumps(_document(request)).encode())
@@ -73,9 +73,9 @@ def _document(request: Mapping[str, Any]) -> Document:
     given = request.get("arguments", {}).items()
     arguments = {name: value if isinstance(value, str) else JsonText(value) for name, value in given}
     if request["action"] == "submit":
-        with open_client() as client:
+        with open_reader() as client:
             return run_document(client.submit(request["workflow"], arguments).record, client.mesh.node_name)
-    with open_client() as client:
+    with open_reader() as client:
         run = client.run(request["run"])
         match request["action"]:
             case "retry":

@@ -87,7 +87,14 @@ class Client(Session):
     ) -> "PageClient": ...
 
     @overload
-    def __new__(cls, config: Config | None = None, connect: str | None = None, *, mesh: Mesh | None = None) -> Self: ...
+    def __new__(
+        cls,
+        config: Config | None = None,
+        connect: str | None = None,
+        *,
+        mesh: Mesh | None = None,
+        offline: bool = False,
+    ) -> Self: ...
 
     def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
         """A client; for the address of a page, of the subclass `PageClient`."""

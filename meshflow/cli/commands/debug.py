@@ -2,7 +2,7 @@
 
 import click
 
-from meshflow.cli.base import command, mesh_options, open_client
+from meshflow.cli.base import command, mesh_options, open_reader
 from meshflow.cli.completion import runs
 from meshflow.views.references import LAST
 
@@ -27,6 +27,6 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
 
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
-    with open_client() as client:
+    with open_reader() as client:
         code = debug_here(client.run(reference), task or None, **options)
     ctx.exit(code)

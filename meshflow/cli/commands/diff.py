@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.output import colored, local_time, one_line, print_json, seconds, table
 from meshflow.client.documents import Document, document, run_document
@@ -40,7 +40,7 @@ def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
     from meshflow.client.run_diff import diff_runs
 
     config = load_config()
-    with open_client(config) as client:
+    with open_reader(config) as client:
         named = client.run(first).record
         pair = (_previous(client, named), named) if second is None else (named, client.run(second).record)
         if pair[0].run == pair[1].run:

@@ -5,7 +5,7 @@ import time
 
 import click
 
-from meshflow.cli.base import command, mesh_options, open_client, output_option
+from meshflow.cli.base import command, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json
@@ -30,7 +30,7 @@ def explain(reference: str, output: str) -> None:
     """
     name, _, task = reference.partition("/")
     debug = ""
-    with open_client() as client:
+    with open_reader() as client:
         try:
             run = client.run(name)
         except NotFound as unknown:

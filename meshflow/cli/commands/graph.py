@@ -8,7 +8,7 @@ from typing import IO
 
 import click
 
-from meshflow.cli.base import command, echo, load_config, mesh_options, open_client
+from meshflow.cli.base import command, echo, load_config, mesh_options, open_reader
 from meshflow.cli.completion import workflows_and_runs
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
 from meshflow.cli.submission import load_submission
@@ -71,7 +71,7 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
         if pairs or not _RUN.fullmatch(reference):
             raise
         try:
-            with open_client(config) as client:
+            with open_reader(config) as client:
                 dags = client.run(reference).view().dags.values()
         except (NotFound, NoMesh):
             if len(reference) < _MIN_ID_CHARS and not reference.startswith("@"):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
+from meshflow.cli.base import command, echo, hint, mesh_options, open_client, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, print_json
@@ -52,7 +52,7 @@ def logs(
     """Show the output of the tasks of RUN (an id, the beginning of one, a workflow, or @last, which is the default)."""
     run, _, named = reference.partition("/")
     task = task or named or None
-    with open_client() as client:
+    with open_client() if follow else open_reader() as client:
         handle = client.run(run)
         if errors:
             _show_errors(handle, task, attempt, output)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from meshflow.cli.base import command, hint, mesh_options, open_client
+from meshflow.cli.base import command, hint, mesh_options, open_reader
 from meshflow.cli.completion import runs
 from meshflow.views.references import LAST
 
@@ -27,7 +27,7 @@ def report(run: str, output_file: Path | None) -> None:
     from meshflow.web.report import file_name
     from meshflow.web.report import report as written
 
-    with open_client() as client:
+    with open_reader() as client:
         handle = client.run(run)
         text = written(client, handle)
         file = output_file or Path(file_name(handle))

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs, tasks
 from meshflow.cli.output import print_json
 from meshflow.cli.results import file_option, list_names, print_result, result_document, write_result
@@ -35,9 +35,10 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
 
     name, _, task = reference.partition("/")
     task = "/".join(filter(None, (task, named)))
-    with open_client() as client:
+    with open_reader() as client:
         run = client.run(name)
         if not task and not run.state.is_final:
+            client.mesh.check_versions()  # Without a node, it would never end.
             hint(f"waiting for the end of run {run.id}")
         with redirect_output():  # Modules of users may print when they are imported.
             value = load_result(run, task)

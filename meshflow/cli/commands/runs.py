@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.arguments import parse_pairs
-from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.base import command, hint, load_config, mesh_options, open_reader, output_option
 from meshflow.cli.completion import workflows
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import listing, run_document
@@ -64,7 +64,7 @@ def runs(
     if others:
         raise click.UsageError(f"{others[0]!r} is not an argument of a workflow; expected NAME=VALUE")
     arguments, config = parse_pairs(word for word in words if "=" in word), load_config()
-    with open_client(config) as client:
+    with open_reader(config) as client:
         search = RunSearch(
             client,
             arguments,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
+from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.listings import node_table, pool_table, problem_lines, replica_table, run_table, show_reason
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
@@ -60,7 +60,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
     With RUN (an id, the beginning of one, the name of a workflow, or @last), show its dags and tasks.
     """
     config = load_config()
-    with open_client(config) as client:
+    with open_client(config) if run is None else open_reader(config) as client:
         if run is None:
             _show_mesh(client, limit, output, config.settings.cli.time_format)
             return

@@ -8,7 +8,7 @@ from typing import IO
 
 import click
 
-from meshflow.cli.base import command, hint, mesh_options, open_client
+from meshflow.cli.base import command, hint, mesh_options, open_reader
 from meshflow.cli.completion import runs
 from meshflow.cli.output import cells, one_line, padded, seconds, terminal_width
 from meshflow.strict_json import dumps
@@ -41,7 +41,7 @@ _NUMBERED = re.compile(r"(:\d+|\[\d+\])$")
 @mesh_options
 def timeline(run: str, form: str, limit: int, output_file: IO[str]) -> None:
     """Show when the tasks of RUN ran, and on which node. Of many tasks, the longest are shown."""
-    with open_client() as client:
+    with open_reader() as client:
         view = client.run(run).view()
     spans, with_dags = spans_in(view, time.time()), len(view.dags) > 1
     if form == "trace":

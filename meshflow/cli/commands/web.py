@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from meshflow.cli.base import _options, command, hint, load_config, mesh_options, open_client
+from meshflow.cli.base import _options, command, hint, load_config, mesh_options, open_reader
 from meshflow.cli.web_process import PORT, check_packages
 from meshflow.errors import UsageError
 
@@ -66,7 +66,7 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
         from meshflow.network.ssh import share_connection
 
         share_connection()  # Submissions and results have processes of their own.
-    with open_client(config) as client, _listen(site.bind, port) as listener:
+    with open_reader(config) as client, _listen(site.bind, port) as listener:
         port = listener.getsockname()[1]
         site = replace(site, url=site.url.replace("{port}", str(port)))
         address = _announce(site, port, token, config.settings.mesh.name, "" if until_eof else "      (Ctrl-C ends it)")

@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from meshflow.store.base import Store
 
 
-def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[str, str] = os.environ) -> Mesh:
+def open_mesh(
+    settings: Settings, connect: str | None = None, environ: Mapping[str, str] = os.environ, *, kind: type[Mesh] = Mesh
+) -> Mesh:
     """The mesh for a client with these settings: the mesh of the node at `connect` (`host:port`, or `ssh://host`) or
     `mesh.connect`; otherwise the one whose nodes run on this host or are named in `mesh.join`. This does not connect
     yet.
@@ -66,7 +68,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
     def advice() -> str:
         return _ssh_advice(requested) if requested else _up_advice(state_path(mesh.name, environ))
 
-    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel, advice=advice)
+    return kind(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel, advice=advice)
 
 
 def _ssh_advice(requested: str) -> str:

@@ -133,7 +133,7 @@ class Mesh:
         """The number of nodes that this client has connected to so far. When it changes, watches must be requested
         again."""
         self._dial = dial
-        self._tunnel, self._owns_tunnel = tunnel, True
+        self._tunnel, self._is_original = tunnel, True
         self._addresses, self._advice = addresses, advice
         self._start_loop = start_loop
         self._timeout_s = timeout_s
@@ -162,6 +162,11 @@ class Mesh:
             self._pushes.append(message)
         self._current()
 
+    @property
+    def is_offline(self) -> bool:
+        """Whether it reads the store of this host, because no node answers (`offline.py`)."""
+        return False
+
     def close(self) -> None:
         """Close the connection to the node. The next request opens a new one."""
         if self._link is not None:
@@ -172,7 +177,7 @@ class Mesh:
     def end(self) -> None:
         """Close the connection for good. If it goes through ssh and is no clone, this ends its clones too."""
         self.close()
-        if self._tunnel is not None and self._owns_tunnel:
+        if self._tunnel is not None and self._is_original:
             self._tunnel.close()
 
     def check_versions(self) -> None:
@@ -209,7 +214,7 @@ class Mesh:
     def clone(self) -> "Mesh":
         """A new connection to the same mesh, for another thread."""
         known = self._known_addresses()
-        mesh = Mesh(
+        mesh = type(self)(
             self._dial,
             lambda: [*known, *self._addresses()],
             self._start_loop,
@@ -219,7 +224,7 @@ class Mesh:
             tunnel=self._tunnel,
             advice=self._advice,
         )
-        mesh._owns_tunnel = False
+        mesh._is_original = False
         mesh._members |= self._members
         mesh._names |= self._names
         return mesh
@@ -247,15 +252,20 @@ class Mesh:
 
     def node_name(self, node: NodeId) -> str:
         """The name of a node, or the beginning of its id if nobody knows the name; empty for no node."""
-        if node and node not in self._names and node not in self._looked_up and self._link is not None:
+        if node and node not in self._names and node not in self._looked_up and self._can_look_up():
             self._looked_up[node] = None
             with suppress(NoMesh, StoreUnavailable):
                 self._look_up_name(node)
         return self._names.get(node) or node[:SHORT_ID]
 
+    def _can_look_up(self) -> bool:
+        """Whether a name can be asked for without a search for a node."""
+        return self._link is not None
+
     def _look_up_name(self, node: NodeId) -> None:
         """Ask the current node, and then the store, in which a new node is before all members know it."""
-        self._request_status()
+        if self._link is not None:
+            self._request_status()
         if node not in self._names:
             [listed] = self.perform([ListNodes()])
             assert isinstance(listed, tuple)

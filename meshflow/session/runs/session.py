@@ -55,9 +55,17 @@ class Session:
     _WHY_UNCONNECTED = "this client is not connected"
     _connections: Connections | None = None
 
-    def __init__(self, config: Config | None = None, connect: str | None = None, *, mesh: Mesh | None = None) -> None:
+    def __init__(
+        self,
+        config: Config | None = None,
+        connect: str | None = None,
+        *,
+        mesh: Mesh | None = None,
+        offline: bool = False,
+    ) -> None:
         """`connect` is `host:port` of a node, or `ssh://host`; None: the node in the configuration, or else a node of
-        this host, or else that of `shared_client`. `mesh` is an existing connection.
+        this host, or else that of `shared_client`. `mesh` is an existing connection. `offline`: while no node is up,
+        runs are read from the store of this host.
 
         Raises:
             NoMesh: no node answered.
@@ -67,6 +75,11 @@ class Session:
         from meshflow.sources.import_guard import check_client_allowed  # Nodes import this module, but need no models.
 
         check_client_allowed()
+        if offline and mesh is None:
+            from meshflow.session.connection.offline import open_offline
+
+            config = given_config(config)
+            mesh = open_offline(config, connect)
         if mesh is None:
             self.config, mesh = _connect(config, connect)
         else:
