@@ -17,6 +17,9 @@ from meshflow.volumes.file_states import FileStates
 from meshflow.volumes.keys import RESERVED
 from meshflow.volumes.receipt import decode
 
+_DRAFT_S = 7 * 86400
+"""No step takes so long between the upload of an output and its publication."""
+
 
 class OldVersion(NamedTuple):
     """A file that was replaced."""
@@ -49,6 +52,14 @@ class OldVersions(FileStates):
                     self._remove(f"{RESERVED}/receipts/{name}")
         for sha256 in checksums:
             self._remove(version_key(sha256))
+
+    def remove_drafts(self) -> None:
+        """Remove the files of uploads that were killed."""
+        for name in self.names_in(f"{RESERVED}/new/"):
+            key = f"{RESERVED}/new/{name}"
+            with self._translate_errors("searched"), suppress(FileNotFoundError):
+                if _changed_at(self._fs.info(self._path(key))) < time.time() - _DRAFT_S:
+                    self._remove(key)
 
     def _remove(self, key: str) -> None:
         with self._translate_errors("written to"), suppress(FileNotFoundError):

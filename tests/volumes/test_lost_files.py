@@ -1,5 +1,6 @@
 """Nothing is lost with a working folder in silence; optional outputs; replaced files."""
 
+import os
 import re
 import subprocess
 import sys
@@ -113,6 +114,20 @@ def test_gc_removes_replaced_files_of_their_age(lab: Volume) -> None:
         assert said in CliRunner().invoke(gc, ["--old-files", lab.url, *options]).output
         assert len([*Path(lab.url, ".meshflow/old").iterdir()]) == left
     assert Path(lab.url, "raw.txt").read_text() == "new"
+
+
+def test_gc_removes_drafts_of_killed_uploads_but_not_of_running_ones(lab: Volume, monkeypatch) -> None:
+    draft = Path(lab.url, ".meshflow/new/draft")
+    draft.parent.mkdir(parents=True, exist_ok=True)
+    draft.write_text("half")
+    os.utime(draft, (0, 0))  # It has the time of its source.
+    CliRunner().invoke(gc, ["--old-files", lab.url])
+    assert draft.exists()
+    monkeypatch.setattr("meshflow.volumes.old_versions._DRAFT_S", -60)
+    CliRunner().invoke(gc, ["--old-files", lab.url, "--dry-run"])
+    assert draft.exists()
+    CliRunner().invoke(gc, ["--old-files", lab.url])
+    assert not draft.exists()
 
 
 FLOW = """

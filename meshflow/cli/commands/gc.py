@@ -69,7 +69,8 @@ def gc(
     With --results, the options apply to saved results of flows: the name of the flow, and the last time of saving.
 
     With --old-files, it removes the files in .meshflow/old of a volume, or those that were replaced at least
-    --older-than ago. Measured data that an output has replaced may be among them.
+    --older-than ago. Measured data that an output has replaced may be among them. It also removes what killed uploads
+    have left a week ago or earlier.
 
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
     """
@@ -154,6 +155,7 @@ def _remove_old_files(target: str, age_s: float, output: str, *, is_dry: bool) -
         old = [each for each in storage.old_versions() if not age_s or each.replaced_at <= time.time() - age_s]
         if not is_dry:
             storage.remove_versions({each.sha256 for each in old})
+            storage.remove_drafts()
         size_bytes = sum(each.size for each in old)
         items.append(document("old_files", volume.url, file_count=len(old), size_bytes=size_bytes))
         if output != "json":
