@@ -182,6 +182,8 @@ def load_yaml(text: str, form: Form = "values", on_parsed: Callable[[Any], None]
         on_parsed(root)
         check_size(root, MAX_DATA_VALUES if is_data else MAX_VALUES)
         check_duplicate_keys(root)
+        if "\\ud" in text.lower():
+            _join_surrogates(root)
         return _construct(loader, root)
     except yaml.MarkedYAMLError as exc:
         # It quotes a cut line, in which a password cannot be recognized. A password may also begin with * or !.
@@ -191,6 +193,20 @@ def load_yaml(text: str, form: Form = "values", on_parsed: Callable[[Any], None]
             r"(alias|tag|handle) ['\"].*", r"\1; a text with * or ! at its start needs quotes", exc.problem
         )
         raise
+
+
+def _join_surrogates(root: Any) -> None:
+    """JSON escapes an emoji as two halves, which YAML would leave apart."""
+    seen, left = set(), [root]
+    while left:
+        node = left.pop()
+        if isinstance(node, tuple):
+            left += node
+        elif isinstance(node.value, str):
+            node.value = node.value.encode("utf-16", "surrogatepass").decode("utf-16", "surrogatepass")
+        elif id(node) not in seen:
+            seen.add(id(node))
+            left += node.value
 
 
 def _construct(loader: Any, root: Any) -> Any:

@@ -41,6 +41,8 @@ class _Rule(NamedTuple):
 
     is_path: bool = False
     is_url: bool = False
+    is_words: bool = False
+    """Whether spaces separate its items too, if they are written as one text."""
     minimum: int = 0
     maximum: float = math.inf
     may_be_zero: bool = False
@@ -73,16 +75,19 @@ Age = Annotated[str, _as_text(durations.seconds_with_unit)]
 """`30d`, `12h`; empty: no limit."""
 
 
+_Words = Annotated[tuple[str, ...], _Rule(is_words=True)]
+
+
 class NodeSettings(Struct):
     """The settings of a node that is started here. The options of `meshflow node` take precedence."""
 
-    queues: tuple[str, ...] = ("workflow", "dag", "task")
+    queues: _Words = ("workflow", "dag", "task")
     """Queues to take work from."""
     slots: int = 0
     """The number of tasks that may run at the same time; 0: one per processor core."""
     name: str = ""
     """The name of the node; empty: made from the host name."""
-    preload: tuple[str, ...] = ()
+    preload: _Words = ()
     """Installed packages that all runs get, imported at the start of the node."""
     templates: int = 6
     """The number of kinds of runs whose imports are kept for later runs; 0: each run imports its packages itself."""
@@ -101,7 +106,7 @@ class MeshSettings(Struct):
 
     name: str = "default"
     """Nodes of one host find each other by this name. Different names are different meshes."""
-    join: tuple[str, ...] = ()
+    join: _Words = ()
     """`host:port` of nodes on other hosts. One of them must answer."""
     connect: str = ""
     """`host:port` of the node for clients, or `ssh://host`; empty: a node of this host."""
@@ -179,7 +184,7 @@ class RetentionSettings(Struct):
 class NotifySettings(Struct):
     """Notices about runs that end or wait, from the nodes of this host."""
 
-    when: tuple[str, ...] = ("failed",)
+    when: _Words = ("failed",)
     """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them; `waiting`."""
     command: str = ""
     """A command for the shell; it gets the message as JSON on its standard input."""
@@ -203,7 +208,7 @@ class WebSettings(Struct):
 
     bind: str = ""
     """The address to listen on; empty: the first of `hosts`, or loopback."""
-    hosts: tuple[str, ...] = ()
+    hosts: _Words = ()
     """The names by which browsers reach the page, in addition to those of loopback."""
     url: str = ""
     """The address of the page behind a proxy."""
@@ -427,6 +432,8 @@ def _plain_value(kind: object, rule: _Rule, key: Key, sourced: SourcedValue) -> 
     reader, expected = _READERS[kind]
     # A number may have been written as a text, and names without brackets. A path may contain a comma.
     is_text = sourced.is_text or (isinstance(sourced.value, str) and not rule.is_path)
+    if rule.is_words and is_text:
+        sourced = replace(sourced, value=",".join(str(sourced.value).split()))
     value = None
     with suppress(ValueError):
         value = reader(replace(sourced, is_text=is_text))

@@ -246,7 +246,25 @@ def _parse_time(text: str, kind: Any) -> Any:
 def _parse_structure(text: str, kind: Any) -> Any:
     """Read a text in YAML, which includes JSON."""
     value = unspelled(_from_yaml(text, "spelled"), pick=lambda one: str(one) if _LABEL.fullmatch(one) else one.value)
-    return _build(value, _from_yaml(text, "texts"), kind)
+    spelled = _from_yaml(text, "texts")
+    return _build(value, _with_nulls(value, spelled) if "null" in text and _is_json(text) else spelled, kind)
+
+
+def _is_json(text: str) -> bool:
+    try:
+        msgspec.json.decode(text)
+    except msgspec.DecodeError:
+        return False
+    return True
+
+
+def _with_nulls(value: Any, spelled: Any) -> Any:
+    """In `[wt, null]`, null may be a name. In JSON, a name has quotes."""
+    if isinstance(value, list):
+        return [*map(_with_nulls, value, spelled)]
+    if isinstance(value, dict):
+        return dict(zip(spelled, map(_with_nulls, value.values(), spelled.values()), strict=False))
+    return None if value is None else spelled
 
 
 def _from_yaml(text: str, form: Form) -> Any:

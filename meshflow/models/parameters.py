@@ -133,6 +133,8 @@ class Option:
             return value
         if value is None and self._may_be_none:
             return None
+        if value is None and kind is str:
+            raise self._type_error(None, "str")
         if isinstance(value, list | dict):
             with suppress(WorkflowArgumentError, ValueError):  # Arrays refuse the comparison.
                 converted = self.convert(value)

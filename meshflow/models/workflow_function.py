@@ -23,6 +23,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations, byte_code
 from meshflow.models.dag import Dag
+from meshflow.models.idle_script import remind_at_exit
 from meshflow.models.job_needs import OfWorkflow
 from meshflow.models.named_fields import resolve_field_types
 from meshflow.models.option_table import For, named_options, names_for, read_options
@@ -77,6 +78,7 @@ class WorkflowFunction(Generic[P]):
             for parameter in annotations.signature(function).parameters.values()
         )
         Dag(self.name, queue=queue)  # Reports errors in these here, and not at each submission.
+        remind_at_exit(function)
 
     def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Any:
         """The `Dag` for these arguments, which are taken as they are. In another workflow function, its tasks become

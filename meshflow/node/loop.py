@@ -514,7 +514,7 @@ class NodeLoop:
                 self._supervisor.answer(attempt, call, None if files is None else bytes(files.folder))
                 return
         if too_large := size_error(len(data or b""), self._max_value_bytes):
-            self._supervisor.answer(attempt, call, None, f"the data {too_large}")
+            self._supervisor.answer(attempt, call, None, f"the data for the dag {too_large}")
             return
 
         def send(value: Value | Refused | None) -> None:

@@ -26,17 +26,17 @@ _FILES = "meshflow.files"
 _MAX_ROW_OBJECTS = 500
 
 
-def dump_inline(data: MultiTaskData, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes:
-    """The result of a task as bytes.
+def dump_inline(data: MultiTaskData, *, max_bytes: int = MAX_PAYLOAD_BYTES, what: str = _RESULT_LABEL) -> bytes:
+    """The result of a task as bytes. `what` names it if it is too large.
 
     Raises:
         PickleFailed: as `dumps`; the message names the key of the value that causes it.
     """
-    return b"".join(_dump_parts(data, sys.maxsize, max_bytes=max_bytes)[0])
+    return b"".join(_dump_parts(data, sys.maxsize, max_bytes=max_bytes, what=what)[0])
 
 
 def _dump_parts(
-    data: MultiTaskData, large_bytes: int, *, max_bytes: int = sys.maxsize
+    data: MultiTaskData, large_bytes: int, *, max_bytes: int = sys.maxsize, what: str = _RESULT_LABEL
 ) -> tuple[list[bytes], list[Large]]:
     """The result of a task in parts and separate buffers, as from `dump_parts`. Raises the exceptions of
     `dump_inline`."""
@@ -52,7 +52,7 @@ def _dump_parts(
                     raise PickleFailed(what, reason) from None
         raise
     if len(parts) > 1 or buffers or len(parts[0]) > max_bytes:
-        check_size(_RESULT_LABEL, sum(map(len, parts)) + sum(map(len, buffers)), max_bytes)
+        check_size(what, sum(map(len, parts)) + sum(map(len, buffers)), max_bytes)
     return parts, buffers
 
 

@@ -637,7 +637,7 @@ def check_size(what: str, size: int, max_bytes: int) -> None:
     if size > max_bytes:
         raise PickleFailed(
             what,
-            f"it takes {size} bytes, more than the limit of {max_bytes}; keep large data in files or in the data store",
+            f"it takes {size} bytes, more than the limit of {max_bytes}; write large data to a file, and pass its path",
         )
 
 

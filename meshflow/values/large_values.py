@@ -157,6 +157,6 @@ def size_error(size_bytes: int, max_bytes: int, max_sent_bytes: int = 0) -> str:
     if not max_bytes or size_bytes <= max_bytes:
         return ""
     return (
-        f"has {size_bytes} bytes, more than {max_bytes} (limits.max_value_bytes); write it to a file and return the "
+        f"has {size_bytes} bytes, more than {max_bytes} (limits.max_value_bytes); write it to a file and pass the "
         "path, or raise the limit"
     )

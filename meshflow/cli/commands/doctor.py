@@ -26,11 +26,12 @@ def doctor(
     This checks the nodes of the mesh, or this host if there is no mesh, and the named HOSTs over ssh. The exit code is
     11 if something is wrong.
     """
+    from meshflow.config.host_lists import hosts_of
     from meshflow.core.findings import listed
     from meshflow.machines.doctor.checkup import Checkup
 
     settings = load_config().settings
-    report = Checkup(settings, hosts, folders, sample, python).run()
+    report = Checkup(settings, hosts_of(hosts), folders, sample, python).run()
     if output == "json":
         found = (document("finding", None, code=f.code, text=f.text, remedy=f.remedy) for f in report.findings)
         print_json(

@@ -2,7 +2,7 @@
 
 import click
 
-from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing, size
@@ -15,7 +15,7 @@ from meshflow.views.references import LAST
 @mesh_options
 def files(run: str, output: str) -> None:
     """List the files that the steps of RUN have made on volumes, with their places and sizes."""
-    with open_client() as client:
+    with open_reader() as client:
         found = client.run(run).files()
     places = [f"{each.file.volume.url.rstrip('/')}/{each.file.key}" for each in found]
     if output == "json":
@@ -34,7 +34,12 @@ def files(run: str, output: str) -> None:
         ]
         print_json(listing("files", items))
     elif found:
-        rows = [[each.task, size(each.file.size), place] for each, place in zip(found, places, strict=True)]
+        rows = [[each.task, size(each.file.size), _shown(place)] for each, place in zip(found, places, strict=True)]
         table(["TASK", "SIZE", "FILE"], rows)
     else:
         hint("no completed step of the run has declared files as its outputs")
+
+
+def _shown(place: str) -> str:
+    """A table would cut it at a line break."""
+    return place if place.isprintable() else repr(place)

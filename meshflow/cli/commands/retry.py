@@ -9,10 +9,11 @@ from meshflow.cli.base import command, hint, mesh_options, open_client, output_o
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.output import print_json
+from meshflow.views.references import LAST
 
 
 @command("retry")
-@click.argument("reference", metavar="RUN", shell_complete=runs)
+@click.argument("reference", metavar="[RUN]", default=LAST, shell_complete=runs)
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
 @click.option("--dry-run", is_flag=True, help="Only print which tasks would run again, and why.")
 @click.option("--same-code", is_flag=True, help="Use the code of the old run, and ignore all changes.")
@@ -35,10 +36,13 @@ def retry(
 ) -> None:
     """Run the tasks of RUN that did not complete or have changed, and all that depend on them, as a new run.
 
-    RUN is the id of an ended run, the beginning of the id, @last, or the name of a workflow (its newest run). The new
-    run uses the current code, and the arguments of RUN, except those that you give here. Prints which tasks run again
-    and why, and the id of the new run. All other tasks keep their results, and the data that they have stored.
+    RUN is the id of an ended run, the beginning of the id, the name of a workflow (its newest run), or @last, which is
+    the default. The new run uses the current code, and the arguments of RUN, except those that you give here. Prints
+    which tasks run again and why, and the id of the new run. All other tasks keep their results, and the data that they
+    have stored.
     """
+    if "=" in reference:
+        reference, pairs = LAST, (reference, *pairs)
     with open_client() as client:
         planned = client.run(reference).plan_retry(parse_pairs(pairs), **options)
         if dry_run and output == "json":

@@ -72,9 +72,9 @@ def up(
 ) -> None:
     """Start a node on each HOST over ssh, and one here if there is none. They stay until `meshflow down`.
 
-    HOST is what you would give to ssh. The options of `node` apply to the nodes of the hosts; without a HOST, to the
-    one here. --bind, --advertise, --join, --key-file, --store, --web and --redis-port always apply to the one here, and
-    the hosts use the port of --bind too.
+    HOST is what you would give to ssh; lab2,lab3, 'lab[2-3]' and a file such as hosts.txt name several. The options of
+    `node` apply to the nodes of the hosts; without a HOST, to the one here. --bind, --advertise, --join, --key-file,
+    --store, --web and --redis-port always apply to the one here, and the hosts use the port of --bind too.
 
     Each host keeps its key, port, peers and options. So after a reboot, `meshflow up` without a HOST brings back what
     is missing, on whichever host you type it.
@@ -88,9 +88,11 @@ def up(
     \b
       meshflow up --slurm 20 --time 8h --slots 32 --memory 120GB -- -p short
     """
+    from meshflow.config.host_lists import hosts_of
     from meshflow.machines.hosts import Request, planned_commands
 
     pool = pool_request(ctx)
+    hosts = hosts_of(hosts) if pool is None else hosts
     if restart:
         if pool is not None or _words(ctx, given):
             raise click.UsageError("--restart keeps the options of each node; to change them, use down and up")
@@ -114,7 +116,7 @@ def up(
     typed = _words(ctx, given)
     here = [word for flag, words in typed.items() if not hosts or flag in _HERE + _EVERYWHERE for word in words]
     there = [word for flag, words in typed.items() if flag not in (*_HERE, "--name") for word in words]
-    request = Request(tuple(dict.fromkeys(hosts)), (*there,), (*here,), given["name"] or "", python, install)
+    request = Request(hosts, (*there,), (*here,), given["name"] or "", python, install)
     if dry_run:
         from meshflow.passwords import hide_passwords
 
@@ -177,6 +179,7 @@ def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mes
     begun; a host that was added to it only leaves. Running tasks finish first. After Ctrl-C the nodes go on draining;
     repeat the command to remove the rest.
     """
+    from meshflow.config.host_lists import hosts_of
     from meshflow.machines.teardown import NOT_STARTED, Teardown, is_added_host, local_pools
 
     if names and is_all:
@@ -190,7 +193,7 @@ def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mes
         hint("the nodes stay, to go on cancelling jobs; repeat this later, or stop them anyway: meshflow down --now")
         _report(results.items())
     if names:
-        results |= teardown.stop_hosts([name for name in names if name not in results])
+        results |= teardown.stop_hosts([*hosts_of(name for name in names if name not in results)])
     else:
         results |= teardown.leave() if is_leaving else teardown.stop_all()
     if not results or NOT_STARTED in results.values():

@@ -423,7 +423,7 @@ class TaskClient:
         data = arguments.pop("data", None)
         if request.action == "start_dag" and (record := observer.flush()):
             arguments["dependencies"] = record
-        pickled = None if data is None else datasets.dump_inline(data)
+        pickled = None if data is None else datasets.dump_inline(data, what="the data for the dag")
         reply = self._link.ask(self._number, SignalRequest, request.action, wire.encode_value(arguments), pickled)
         if reply.error:
             refusal = {"error": reply.error, "kind": _REFUSAL_KINDS.get(request.action)}
