@@ -5,7 +5,8 @@
 A document says where a table belongs by two comments, `<!-- measured: calls -->` and `<!-- end -->`; what stands
 between them is replaced by the table of `results/calls.json`. It has a row for each system and a column for each thing
 that was measured, for figures are named `<thing>, <system>`. A test fails while a document says something else.
-`<!-- measured: real_work time -->` selects the figures whose names begin with `time: `.
+`<!-- measured: real_work time -->` selects the figures whose names begin with `time: `, and
+`<!-- measured: headlines -->` is the table of the README.
 """
 
 import json
@@ -23,6 +24,20 @@ CHART = RESULTS / "calls.svg"
 
 _MAX_COLUMNS = 10
 """A table of more things has a row for each thing, and a column for each system."""
+
+_HEADLINES = {
+    "real_work": {
+        "real run": "One host: six small tasks with pandas, SciPy and scikit-learn",
+        "200 frames of 8 MB": "One host: correct and sum 200 images of 8 MB",
+        "3 GB to the program": "One host: a task returns an array of 3 GB to your script",
+    },
+    "four_hosts": {
+        "32 pairs": "Four hosts: make 64 arrays of 8 MB, and combine them in pairs",
+        "tree of 64": "Four hosts: make 64 arrays of 8 MB, and add them all up",
+        "1 GB to the program": "Four hosts: a task returns an array of 1 GB to your script",
+    },
+}
+"""Some rows of these questions, with titles that need no method."""
 
 _PLACE = re.compile(r"(<!-- measured: (\w+)(?: (\w+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -57,7 +72,29 @@ def draw_calls(path: Path) -> None:
 
 def filled(text: str) -> str:
     """A document with its tables as they should be."""
-    return _PLACE.sub(lambda place: place[1] + table(selected(_result(place[2]), place[3])) + place[4], text)
+
+    def fill(place: re.Match[str]) -> str:
+        content = headlines() if place[2] == "headlines" else table(selected(_result(place[2]), place[3]))
+        return place[1] + content + place[4]
+
+    return _PLACE.sub(fill, text)
+
+
+def headlines() -> str:
+    """The times of some rows in seconds, with the best one of each in bold."""
+    lines = ["| Seconds; less is better | MeshFlow | Dask | Ray |", "|---|---:|---:|---:|"]
+    for question, titles in _HEADLINES.items():
+        figures = selected(_result(question), "time")["figures"]
+        seconds = {
+            each["name"].replace(" distributed", ""): each["median"] / (1000 if each["unit"] == "ms" else 1)
+            for each in figures
+        }
+        for row, title in titles.items():
+            times = [seconds[f"{system}, {row}"] for system in (OURS, "Dask", "Ray")]
+            cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
+            lines.append(f"| {title} | {' | '.join(cells)} |")
+    commits = " and ".join(_result(question)["commit"] for question in _HEADLINES)
+    return "\n".join([*lines, "", f"Medians, measured at commit {commits}."]) + "\n"
 
 
 def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:

@@ -37,7 +37,12 @@ def test_file_of_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding
 
 @pytest.mark.parametrize(
     ("word", "cause"),
-    [("none.txt", "cannot be read"), (",", "not a host"), ("n[3-1]", "backwards"), ("n[1-999999999]", "more than 1000")],
+    [
+        ("none.txt", "cannot be read"),
+        (",", "not a host"),
+        ("n[3-1]", "backwards"),
+        ("n[1-999999999]", "more than 1000"),
+    ],
 )
 def test_bad_lists_of_hosts_are_refused(word, cause) -> None:
     with pytest.raises(UsageError, match=cause):
