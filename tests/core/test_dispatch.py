@@ -62,6 +62,23 @@ def test_a_long_job_is_not_sent_to_a_full_node_unless_it_insists() -> None:
     assert made.assign(0.1, runs={RUN: Full()}) == [Allotment(ANN, jobs(1), backlog=1, forfeited=0)]
 
 
+def test_short_jobs_are_dealt_together_up_to_a_long_one() -> None:
+    asked: list[int] = []
+
+    class Mixed:
+        def is_long(self, task: int) -> bool:
+            asked.append(task)
+            return task == 50
+
+        def count_at(self, node: NodeId) -> int:
+            return 100
+
+    made = dispatcher(member(ANN, build=BUILD), waiting=60)
+    made.demand(ANN, granted=55, received=0, now=0.0)
+    assert made.assign(0.0, runs={RUN: Mixed()}) == [Allotment(ANN, jobs(50), backlog=10, forfeited=5)]
+    assert len(asked) < 60
+
+
 def test_jobs_are_dealt_round_robin_starting_with_most_credit() -> None:
     made = dispatcher(waiting=4)
     made.demand(ANN, 1, 0, 0.0)

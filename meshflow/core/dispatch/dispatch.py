@@ -464,7 +464,9 @@ class Dispatcher:
                     return
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            turns = (takers if run and run.is_long else takers * rounds)[: len(queue)]
+            if run and run.is_long:
+                rounds = max(1, queue.short_count(rounds * len(takers), run.is_long) // len(takers))
+            turns = (takers * rounds)[: len(queue)]
             popped = queue.pop_for(turns, made.load, made.now, self._free_slots(run, made))
             if self.has_hosts:
                 self._moved.update({(queue, job.run): None for job in popped[:1] + popped[-1:]})

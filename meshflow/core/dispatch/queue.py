@@ -93,6 +93,13 @@ class JobQueue:
         """The task of that run whose turn it probably is."""
         return self._next_share(no_load).line.first
 
+    def short_count(self, most: int, is_long: Callable[[int], bool]) -> int:
+        """How many of the next jobs, up to `most`, are sure to be tasks of `next_run` that are not long."""
+        if len(self._lines) > 1:
+            return 0
+        tasks = self._next_share(no_load).line.leading(most)
+        return next((place for place, task in enumerate(tasks) if is_long(task)), len(tasks))
+
     def urgency(self, run: RunId) -> tuple[bool, float | None]:
         """Whether tasks of a dag run wait that were put first, and the rank of its next; None: it has no tasks here."""
         return max((line.urgency for line in self._lines_of(run)), default=(False, None))

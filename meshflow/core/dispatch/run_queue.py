@@ -127,6 +127,10 @@ class RunQueue:
         """The task that is next if homes are left aside. `front` must not be empty."""
         return min(entries[0] for entries in self._at.values())[3]
 
+    def leading(self, count: int) -> list[int]:
+        """Up to this number of tasks that are next for any node; none if homes decide that."""
+        return [] if self._homes else _tasks_of(self._at[NO_NODE][:count])
+
     @property
     def urgency(self) -> tuple[bool, float]:
         """Whether a task waits that was put first, and the highest rank of the next tasks."""
