@@ -749,44 +749,33 @@ def test_an_empty_dag_ends_at_once() -> None:
 # --- gathering ---
 
 
-def many_in_flight(count: int = 70) -> DrivenDag:
-    """Of these tasks side by side all have been handed out, and the log has that."""
-    driven = DrivenDag(dag(" ".join(f"t{number}" for number in range(count))), gather_s=0.005, progress_s=1000.0)
+def many_in_flight() -> DrivenDag:
+    """Of seventy tasks side by side all have been handed out, and the log has that."""
+    driven = DrivenDag(dag(" ".join(f"t{number}" for number in range(70))), gather_s=0.005, progress_s=1000.0)
     driven.begin()
-    driven.hand_out(*range(count))
-    assert len(driven.write(1.0).entries) >= count
+    driven.hand_out(*range(70))
+    assert len(driven.write(1.0).entries) == 70
     return driven
 
 
-@pytest.mark.parametrize(("count", "due_at"), [(10, 1.005), (70, 1.04)])
-def test_log_writes_are_batched_until_deadline_and_longer_when_many_tasks_run(count: int, due_at: float) -> None:
-    driven = many_in_flight(count)
+def test_log_writes_are_batched_until_deadline_when_many_tasks_run() -> None:
+    driven = many_in_flight()
     driven.report(finished(attempt(0)))
     assert driven.write(1.004).entries == []
-    assert driven.owner.deadline() == due_at
+    assert driven.owner.deadline() == 1.005
     driven.report(finished(attempt(1)), first=2)
-    written = driven.write(due_at)
+    written = driven.write(1.005)
     assert written.entries == [recorded(0), recorded(1)]
     assert written.released == [Send(ANN, ReportsAck(RUN, 3))]
 
 
-def test_large_reports_are_not_batched_longer_when_many_tasks_run() -> None:
+def test_progress_update_waits_for_batched_log_write() -> None:
     driven = many_in_flight()
-    driven.report(*(finished(attempt(number), value=Value(bytes(64 * 1024))) for number in range(16)))
-    assert driven.write(1.005).released == [Send(ANN, ReportsAck(RUN, 17))]
-
-
-def test_owner_with_nothing_to_write_does_not_wake_up_for_it() -> None:
-    driven = many_in_flight()
-    assert driven.owner.flush(1.001, WALL) == []
-    assert driven.owner.deadline() > 2.0
-
-
-def test_a_flush_that_writes_nothing_does_not_delay_the_next_entry() -> None:
-    driven = many_in_flight()
-    assert driven.owner.flush(1.5, WALL) == []
-    driven.report(finished(attempt(0)))
-    assert driven.write(1.501).entries == [recorded(0)]
+    for number, at in enumerate((1.005, 1.052)):
+        driven.report(finished(attempt(number)), first=number + 1)
+        driven.write(at)
+    assert driven.owner.flush(1.055, WALL) == []
+    assert driven.owner.deadline() == 1.057
 
 
 def test_log_is_written_immediately_when_all_tasks_have_ended() -> None:

@@ -94,13 +94,8 @@ from meshflow.protocol.structs import replace
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
 
-_MANY, _BUSY_FACTOR = 16, 8
-"""While so many attempts are on nodes, the log collects entries this number of times longer. That is still much less
-than the time after which a node sends its reports again."""
-
-_FULL_COUNT, _FULL_BYTES = 1024, 1024 * 1024
-"""It does not if it has so many entries, or if the reports have this size. A node sends at most eight times this amount
-without an acknowledgement."""
+_MANY = 64
+"""If at least this number of attempts is running, acknowledgements may be collected (`receipts.py`)."""
 
 _FREED_BYTES = 4 * 1024 * 1024
 """Entries are not collected if nodes can delete this much once the log has them."""
@@ -813,11 +808,12 @@ class DagOwner:
             self.log.add(Noted(ABOUT_PACKAGES + self.fits.notes.pop(0)))
         while self._setbacks.notes and not self._is_ending:
             self.log.add(Noted(ABOUT_HOSTS + self._setbacks.notes.pop(0)))
-        self._is_gathering = self.log.has_next and now < self._gathers_until()
+        self._is_gathering = now < self._gathers_until()
         if self._is_gathering:
             return []
         if not self.log.is_appending:  # otherwise, there would be one acknowledgement after the other
-            if owed := self._receipts.due():
+            owed = self._receipts.due(now, is_busy=len(self.active) >= _MANY)
+            if owed:
                 self.log.add(then=[Send(node, ReportsAck(self.run, upto)) for node, upto in owed])
             if drops := self.blobs.drop():
                 self.log.add(then=drops)
@@ -828,18 +824,15 @@ class DagOwner:
                 self._end(wall_at, is_last=is_last)
         elif not self._is_ending and (counts := self._progress.due(now)):
             self.log.add(requests=counts)
-        if self.log.has_next and not self.log.is_appending:
+        if not self.log.is_appending:
             self._appended_at = now
         return effects + self.log.flush(wall_at)
 
     def _gathers_until(self) -> float:
         """The time until which the log collects entries, because an append for each of many short tasks would cost more
         than the tasks."""
-        if self.fold.is_done or self.log.is_urgent or self.fold.unneeded_bytes >= _FREED_BYTES:
-            return -math.inf
-        is_full = self.log.backlog_count >= _FULL_COUNT or self._receipts.owed_bytes >= _FULL_BYTES
-        is_busy = len(self.active) >= _MANY and self.fold.stop is Stop.NONE and not is_full
-        return self._appended_at + self._settings.gather_s * (_BUSY_FACTOR if is_busy else 1)
+        is_awaited = self.fold.is_done or self.log.is_urgent or self.fold.unneeded_bytes >= _FREED_BYTES
+        return -math.inf if is_awaited else self._appended_at + self._settings.gather_s
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
@@ -848,7 +841,8 @@ class DagOwner:
         due = min(due, self.limits.deadline()) if self.limits else due
         if self._is_gathering:  # Everything in the next batch waits for this one.
             return min(due, self._gathers_until())
-        return min(due, math.inf if self._is_ending else self._progress.deadline())
+        due = min(due, math.inf if self._is_ending else self._progress.deadline())
+        return min(due, math.inf if self.log.is_appending else self._receipts.deadline())
 
 
 class ProgressWriter:

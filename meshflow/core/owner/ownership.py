@@ -64,11 +64,6 @@ class RunLog:
         return self._in_flight is not None
 
     @property
-    def has_next(self) -> bool:
-        """Whether something was added for the next batch."""
-        return bool(self._queue)
-
-    @property
     def is_urgent(self) -> bool:
         """Whether something waits for the new entries."""
         return any(pending.then or pending.checks_ownership for pending in self._queue)
