@@ -33,6 +33,7 @@ def run(mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
         if name.startswith(("MESHFLOW_", "LIGHTFLOW_", "XDG_CACHE_HOME")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr("meshflow.session.connection.offline.open_offline", open_fake)
     monkeypatch.setattr("meshflow.session.connection.connect.open_mesh", open_fake)
     monkeypatch.chdir(tmp_path)
 
