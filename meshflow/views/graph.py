@@ -11,7 +11,7 @@ because the largest dags need them too. Nodes need none of this: they refuse cyc
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from operator import attrgetter
 
 from meshflow.core.reasons import all_started
@@ -100,7 +100,7 @@ def draw_folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     for group in groups.values():
         start = len(groups) + len(others)
         others += [tasks[each] for place in group for each in tasks[place].instances or (place,)]
-        firsts.append(replace(tasks[group[0]], instances=range(start, len(groups) + len(others))))
+        firsts.append(replace(tasks[group[0]], instances=range(start, len(groups) + len(others)), links=None))
     numbers = {group[0]: number for number, group in enumerate(groups.values())}
     edges = [
         Edge(numbers[edge.parent], numbers[edge.child])
@@ -142,19 +142,16 @@ def draw_dag(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
 
 @rarely_collected
 def critical_tasks(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
-    """The tasks that determine the duration of the dag, as far as it has run; none before that. A task lasts from its
-    first start to its last end, with the waits between its attempts, and with all its instances."""
+    """The tasks and instances that determine the duration of the dag, as far as it has run; none before that. Each
+    lasts from its first start to its last end, with the waits between its attempts. A mapped task is among them
+    if one of its instances is."""
     took = []
-    for task in tasks[: len(spec.tasks)]:
-        if not task.instances:
-            start, end = task.first_started_at or task.started_at, task.ended_at
-            took.append(end - start if start is not None and end is not None and end > start else 0.0)
-            continue
-        own = _instances(task, tasks)
-        starts = [each.first_started_at or each.started_at for each in own if each.started_at is not None]
-        ends = [each.ended_at for each in own if each.ended_at is not None and each.started_at is not None]
-        took.append(max(0.0, max(ends) - min(starts)) if starts and ends else 0.0)
-    return set(critical_path(spec, took)) if any(took) else set()
+    for task in tasks:
+        start, end = task.first_started_at or task.started_at, task.ended_at
+        took.append(end - start if start is not None and end is not None and end > start else 0.0)
+    path = set(critical_path(spec, took, tasks)) if any(took) else set()
+    declared = enumerate(tasks[: len(spec.tasks)])
+    return path | {place for place, task in declared if task.instances and not path.isdisjoint(task.instances)}
 
 
 def layers(spec: DagSpec) -> list[list[int]]:
@@ -175,25 +172,48 @@ def layers(spec: DagSpec) -> list[list[int]]:
     return found
 
 
-def critical_path(spec: DagSpec, took_s: Sequence[float]) -> list[int]:
+def critical_path(spec: DagSpec, took_s: Sequence[float], tasks: Sequence[TaskView] = ()) -> list[int]:
     """The chain of tasks with the longest total duration. With any number of slots, the dag takes at least this long.
-    `took_s` contains the duration of each task, in seconds."""
-    edges = spec.edges
-    if all(edge.parent < edge.child for edge in edges):  # The usual order, which needs no layers.
-        ordered = sorted(edges, key=attrgetter("parent"))
-    else:
-        places = {task: place for place, layer in enumerate(layers(spec)) for task in layer}
-        ordered = sorted(edges, key=lambda edge: places[edge.parent])
-    total_s = list(took_s)  # of the longest chain that ends with each task
+    `took_s` contains the duration of each task, in seconds. With `tasks`, the chain leads through single instances."""
+    mapped = {place: task for place, task in enumerate(tasks[: len(spec.tasks)]) if task.instances}
+    total_s = [*took_s, *[0.0] * len(mapped)]  # of the longest chain that ends with each task, or with a whole map
+    own_s = total_s.copy()
     before: dict[int, int] = {}
-    for edge in ordered:
-        parent, child = edge.parent, edge.child
-        if (length_s := total_s[parent] + took_s[child]) > total_s[child] or child not in before:
+    for parent, child in _dependencies(spec, mapped, len(took_s)):
+        if (length_s := total_s[parent] + own_s[child]) > total_s[child] or child not in before:
             total_s[child], before[child] = length_s, parent
     path = [total_s.index(max(total_s))] if total_s else []
     while path and path[-1] in before:
         path.append(before[path[-1]])
-    return path[::-1]
+    return [place for place in reversed(path) if place < len(took_s)]
+
+
+def _dependencies(spec: DagSpec, mapped: dict[int, TaskView], count: int) -> Iterator[tuple[int, int]]:
+    """Each task with one that waits for it, after all that it waits for itself. A mapped task stands for its split.
+    The end of all its instances has a number from `count` on, which saves an edge for each pair of rows."""
+    ends = {place: count + number for number, place in enumerate(mapped)}
+    children: dict[int, list[int]] = {place: [] for place in mapped}
+    for edge in spec.edges:
+        children.setdefault(edge.parent, []).append(edge.child)
+    if all(edge.parent < edge.child for edge in spec.edges):  # The usual order, which needs no layers.
+        order = sorted(children)
+    else:
+        order = [place for layer in layers(spec) for place in layer if place in children]
+    for place in order:
+        if place not in mapped:
+            yield from ((place, child) for child in children[place])
+            continue
+        name, rows = mapped[place].name, mapped[place].instances or range(0)
+        yield from ((place, row) for row in rows)
+        yield from ((row, ends[place]) for row in rows)
+        for child in children[place]:
+            links = mapped[child].links if child in mapped else None
+            if links is None or name not in links:
+                yield ends[place], child
+                continue
+            yield place, child
+            for row, numbers in zip(mapped[child].instances or (), links[name] or zip(range(len(rows))), strict=False):
+                yield from ((rows[number], row) for number in numbers if 0 <= number < len(rows))
 
 
 def _instances(task: TaskView, tasks: Sequence[TaskView]) -> Sequence[TaskView]:

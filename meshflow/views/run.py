@@ -14,7 +14,7 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import compress
 from operator import attrgetter
@@ -126,6 +126,8 @@ class TaskView(Struct, frozen=False, gc=False):
     """How often it has run out of memory, and has got more."""
     at_most_once: bool = False
     limit: str = ""
+    links: Mapping[str, Sequence[Sequence[int]] | None] | None = None
+    """Of a mapped task: the `Links` of its rows. None for a parent: each row follows the one with its own number."""
 
     @property
     def title(self) -> str:
@@ -601,7 +603,9 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         )
     if entry.rows is not None:
         first, count = len(dag.tasks), len(entry.rows)
-        task.instances = range(first, first + count)
+        task.instances, task.links = range(first, first + count), entry.links
+        if entry.links is None and entry.follows:
+            task.links = dict.fromkeys(dag.spec_of(entry.task).follows)
         dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
         for instance, label in zip(dag.tasks[first:], entry.labels.split("\n"), strict=False):
             instance.label = label

@@ -48,3 +48,17 @@ def test_a_large_dag_has_a_critical_path_too() -> None:
     tasks = [TaskView(each.name, started_at=1.0, ended_at=2.0) for each in spec.tasks]
     tasks[1500].ended_at = 3.0
     assert critical_tasks(spec, tasks) == {0, 1500, 3002}
+
+
+def two_maps(links: dict[str, list[list[int]] | None] | None) -> list[TaskView]:
+    """`read` has instances of 0.1 and 2 s, `fit` of 5 and 0.1 s."""
+    instances = [TaskView("", started_at=1.0, ended_at=1.0 + seconds) for seconds in (0.1, 2, 5, 0.1)]
+    return [TaskView("read", instances=range(2, 4)), TaskView("fit", instances=range(4, 6), links=links), *instances]
+
+
+def test_the_critical_path_leads_from_a_row_to_the_rows_that_wait_for_it() -> None:
+    spec = dag("read fit", "read>fit")
+    assert critical_tasks(spec, two_maps({"read": None})) == {0, 1, 2, 4}
+    assert critical_tasks(spec, two_maps({"read": [[1], [0]]})) == {0, 1, 3, 4}
+    assert critical_tasks(spec, two_maps({"read": [[0], [0, 1]]})) == {0, 1, 2, 4}
+    assert critical_tasks(spec, two_maps(None)) == {0, 1, 3, 4}
