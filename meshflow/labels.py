@@ -19,7 +19,7 @@ from uuid import UUID
 
 from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
 
-_ELLIPSIS = "…"
+ELLIPSIS = "…"
 _VALUE_CHARS = 40
 _ROW_CHARS = 64
 _ALL_ROWS_CHARS = 4_000_000
@@ -35,6 +35,7 @@ _SCALAR_TYPES = (*_PRINTABLE_TYPES, str, Enum, os.PathLike)
 
 _BULKY = re.compile(r"^[\[({<]|/|.{25}")
 """The text of a list, a record, a path, or another long value."""
+_NAMED_VALUE = re.compile(r"([^\s=]+)=(.*?)(?= [^\s=]+=|$)")
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~])")
 
 
@@ -63,7 +64,7 @@ def label_of(values: Mapping[str, object], most: int = 80) -> str:
 def arguments_label(arguments: Sequence[object], keywords: Mapping[str, object]) -> str:
     """The arguments of a call."""
     texts = [_shorten(_text(each, ""), _VALUE_CHARS) for each in arguments[:_MAX_ITEMS]]
-    more = [_ELLIPSIS] if len(arguments) > _MAX_ITEMS else []
+    more = [ELLIPSIS] if len(arguments) > _MAX_ITEMS else []
     return ", ".join([*texts, *more, *([label_of(keywords)] if keywords else [])])
 
 
@@ -95,6 +96,11 @@ def labels_after(earlier: Sequence[str], own: Sequence[str]) -> list[str]:
         return first if are_distinct else _join([then, *first.split(" ")], most)
 
     return list(map(label, earlier, own or [""] * len(earlier)))
+
+
+def values_in(label: str) -> dict[str, str]:
+    """The texts of a label by their names. Long ones have `ELLIPSIS` in place of a part."""
+    return dict(_NAMED_VALUE.findall(label.removesuffix(f" {ELLIPSIS}")))
 
 
 class _Field(NamedTuple):
@@ -174,7 +180,7 @@ def _fit(texts: list[str], width: int) -> list[str]:
             return texts
         shared = os.path.commonprefix([text[::step] for text in texts])  # noqa: RUF071
         if (found := re.match(pattern, shared)) and len(shared) < max(map(len, texts)) and found.end() > 1:
-            texts = [(_ELLIPSIS + text[::step][found.end() :])[::step] for text in texts]
+            texts = [(ELLIPSIS + text[::step][found.end() :])[::step] for text in texts]
     return [_shorten(text, width) for text in texts]
 
 
@@ -185,19 +191,19 @@ def _shorten(text: str, width: int) -> str:
     head, tail = width // 3, len(text) - (width - width // 3 - 1)
     start = text[:head].rstrip("0123456789.") if text[head] in "0123456789.e" else text[:head]
     end = text[tail:].lstrip("0123456789.") if text[tail - 1] in "0123456789.-" else text[tail:]
-    return f"{start}{_ELLIPSIS}{end}"
+    return f"{start}{ELLIPSIS}{end}"
 
 
 def _join(parts: Sequence[str], most: int) -> str:
     text = " ".join(parts)
     if len(text) <= most:
         return text
-    included, width = [], most - len(_ELLIPSIS)
+    included, width = [], most - len(ELLIPSIS)
     for part in parts:
         if len(part) < width:
             included.append(part)
             width -= len(part) + 1
-    return " ".join([*included, _ELLIPSIS]) if included else _shorten(parts[0], most)
+    return " ".join([*included, ELLIPSIS]) if included else _shorten(parts[0], most)
 
 
 def _line(text: str) -> str:
@@ -248,10 +254,10 @@ def _format_object(value: Any, depth: int) -> str:
 
 
 def _items(items: Sequence[str], count: int, brackets: str) -> str:
-    included, width = list[str](), _VALUE_CHARS - len(f"[, {_ELLIPSIS}]")
+    included, width = list[str](), _VALUE_CHARS - len(f"[, {ELLIPSIS}]")
     for item in items:
         if included and len(item) > width:
             break
         included.append(item)
         width -= len(item) + len(", ")
-    return brackets[0] + ", ".join([*included, *([_ELLIPSIS] if len(included) < count else [])]) + brackets[1]
+    return brackets[0] + ", ".join([*included, *([ELLIPSIS] if len(included) < count else [])]) + brackets[1]

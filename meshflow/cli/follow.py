@@ -39,11 +39,12 @@ def follow_run(
     out: IO[str] | None = None,
     err: IO[str] | None = None,
     check: "Callable[[RunView], None] | None" = None,
-    on_end: "Callable[[RunView], None] | None" = None,
+    on_end: "Callable[[RunView], bool] | None" = None,
 ) -> State:
     """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
     progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
-    time limit. `check` is called again and again until the end, and `on_end` before the last line is printed.
+    time limit. `check` is called again and again until the end, and `on_end` before the last line is printed; it
+    returns whether it has printed a value.
 
     Raises:
         WaitTimeout: the time is over; the run continues.
@@ -73,15 +74,15 @@ def follow_run(
         if display is not None:
             display.clear()
     run.record_end(subscription.view)
-    ended_at = time.monotonic()
+    ended_at, has_values = time.monotonic(), False
     try:
         if on_end is not None:
-            on_end(subscription.view)
+            has_values = on_end(subscription.view)
     finally:
         if display is None:
             print_json(run_document(run.record), is_stream=True)
         else:
-            display.finish(ended_at)
+            display.finish(ended_at, has_values=has_values)
     return subscription.view.state
 
 

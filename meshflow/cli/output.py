@@ -80,6 +80,11 @@ def terminal_width() -> float:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else math.inf
 
 
+def terminal_height() -> int:
+    """The number of lines of about one screen. Small windows scroll a little."""
+    return max(shutil.get_terminal_size().lines - 4, 40)
+
+
 def cells(text: str) -> int:
     """The number of columns that a text takes in a terminal. Chinese characters take two, accents none."""
     if text.isascii():

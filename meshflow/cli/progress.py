@@ -41,6 +41,9 @@ _CHECK_S = 10.0
 
 _MAX_NAMED = 3
 
+_MAX_LINES_AFTER_ERROR = 12
+"""If more have followed the traceback for which a run has failed, it is printed again at the end."""
+
 _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
 
@@ -96,6 +99,9 @@ class Progress:
         self._held: dict[tuple[str, str], tuple[JobEvent, float]] = {}
         """The starts that are held back, with their times."""
         self._hold_s = _CHECK_S
+        self._line_count = 0
+        self._traced: dict[str, int] = {}
+        """`{traceback: the number of lines before its end}`."""
 
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
@@ -113,6 +119,7 @@ class Progress:
             self._release((update.dag, update.task))
             self.clear()
             self._flush()
+            self._line_count += 1
             echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
         elif update.type == JobType.Task and update.word in _PRINTED_EVENTS:
             self._show_task(update, now)
@@ -143,6 +150,8 @@ class Progress:
         if traceback := event.reason.partition("\n")[2]:
             self._flush()
             echo(traceback, file=self._err)
+            self._line_count += traceback.count("\n") + 1
+            self._traced[traceback] = self._line_count
 
     def _release(self, key: tuple[str, str]) -> None:
         """Print the start of this task, if it is held back."""
@@ -209,12 +218,16 @@ class Progress:
         self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self._print(self._problem or "the mesh answers again", now)
 
-    def finish(self, now: float) -> None:
-        """Print how the run ended."""
+    def finish(self, now: float, *, has_values: bool = False) -> None:
+        """Print how the run ended, so that its error comes last. `has_values`: results were printed just now."""
         self.clear()
         view = self._view
         for sentence in notes.sentences(view.notes):
             echo(f"note: {sentence}", file=self._err)
+        traceback = view.reason.partition("\n")[2]
+        lines_after = self._line_count - self._traced.get(traceback, 0)
+        if traceback and (has_values or lines_after > _MAX_LINES_AFTER_ERROR):
+            echo(traceback, file=self._err)
         reason = f": {_first_line(view.reason)}" if view.reason else ""
         work = work_of(view)
         counted = f"{view.counts.done}/{view.counts.total} tasks done ({work})" if view.counts.total else "no tasks"
@@ -277,6 +290,7 @@ class Progress:
     def _add(self, text: str, now: float) -> None:
         self.clear()
         self._printed_at = max(self._printed_at, now)
+        self._line_count += 1
         line = f"{now - self._started_at:8.3f} s  {text}"
         if self._is_terminal or not line.isprintable():
             self._flush()
@@ -299,5 +313,5 @@ def _why_not_started(update: RunUpdate) -> str:
 
 
 def _first_line(reason: str) -> str:
-    """A reason without the traceback that may follow. The traceback is printed once, with the failed task."""
+    """A reason without the traceback that may follow. The traceback is printed with the failed task."""
     return reason.partition("\n")[0]

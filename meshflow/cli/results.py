@@ -2,15 +2,18 @@
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from meshflow.cli.base import hint
-from meshflow.cli.output import terminal_width
-from meshflow.client.documents import Document, document, size
+from meshflow.cli.output import terminal_height, terminal_width
+from meshflow.client.documents import Document, document, listing, size
 from meshflow.errors import UsageError
 from meshflow.jsonable import jsonable, labels
+
+if TYPE_CHECKING:
+    from meshflow.views.rows import Row
 
 file_option = click.option(
     "-O",
@@ -29,11 +32,16 @@ def result_document(run: str, task: str, value: Any) -> Document:
     return document("result", subject, type=type(value).__name__, value=jsonable(user_data(value)))
 
 
+def rows_document(rows: Sequence["Row"]) -> Document:
+    """The rows of a map. It has no `value`, which a program could take for the whole result."""
+    return listing("rows", [row._replace(value=jsonable(row.value))._asdict() for row in rows])
+
+
 def print_result(value: Any) -> bool:
     """Print a value for people. Returns whether all of it was shown."""
     from meshflow.views.result_text import as_text
 
-    text = as_text(value, terminal_width())
+    text = as_text(value, terminal_width(), terminal_height())
     click.echo(text.text)
     return text.is_whole
 

@@ -20,7 +20,9 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_results, size_bytes, user_data
+from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
+from meshflow.views.rows import for_people, row_of
 from meshflow.views.work import work_of
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs
@@ -33,22 +35,24 @@ _MAX_PRINTED_BYTES = 16 * 1024 * 1024
 _MAX_NAMED_FILES = 20
 
 
-def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
+def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> bool:
     """Print the result of an ended run, or write it to `path`. The results of several tasks are a dictionary. What a
-    run has made that did not complete is never written to `path`, where it would pass for the whole.
+    run has made that did not complete is never written to `path`, where it would pass for the whole. Returns
+    whether there was a value.
 
     Raises:
         MeshflowError: the run has completed, and its result cannot be written to `path`.
     """
     try:
-        _report_result(run, view, path, output)
+        return _report_result(run, view, path, output)
     except MeshflowError as problem:
         if path is not None and view.state is State.COMPLETED:
             raise
         hint(f"warning: {problem}")
+        return False
 
 
-def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
+def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> bool:
     missing: list[str] = []
     is_brief = output == "text" and path is None and work_of(view).is_needless
     with redirect_output():  # Modules of users may print when they are imported.
@@ -76,8 +80,22 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
     elif nonempty:
         if view.state is not State.COMPLETED:
             hint("the run did not complete; results of the last tasks that did:")
-        if size_bytes(user_data(value)) > _MAX_PRINTED_BYTES or not _print(run, value, output):
+        shown = _with_rows(nonempty, view) if output == "text" and not is_single else value
+        if size_bytes(user_data(value)) > _MAX_PRINTED_BYTES or not _print(run, shown, output):
             _save_to_file(run, user_data(value))
+    return bool(nonempty)
+
+
+def _with_rows(results: Mapping[str, Any], view: "RunView") -> dict[str, Any]:
+    """The results, with a table of all rows in place of the single instances of a map that is not complete."""
+    others, tables = dict(results), {}
+    for dag, task in maps_of(view):
+        start = f"{dag.name}/" if len(view.dags) > 1 else ""
+        instances = [dag.tasks[place] for place in task.instances or ()]
+        if any(start + each.name in others for each in instances):
+            rows = [row_of(each, others.pop(start + each.name, None)) for each in instances]
+            tables[start + task.name] = for_people(rows)
+    return others | tables
 
 
 def _is_empty(value: Any) -> bool:

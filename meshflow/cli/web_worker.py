@@ -63,7 +63,10 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
             with open_reader() as client:
                 return attachment(download(client, client.run(request["run"]), request["query"], body))
         case _:
-            body.write(dumps(_document(request)).encode())
+            content = _document(request)
+            body.write(dumps(content).encode())
+            if content.get("may_change"):
+                return _JSON | {"Cache-Control": "no-store"}
     return _JSON
 
 
@@ -84,9 +87,11 @@ def _document(request: Mapping[str, Any]) -> Document:
                     return planned.document()
                 return run_document(planned.start().record, client.mesh.node_name)
             case "result":
-                from meshflow.cli.results import result_document
-                from meshflow.session.runs.return_values import load_result
+                from meshflow.cli.results import result_document, rows_document
+                from meshflow.session.runs.return_values import load_result, load_rows
 
+                if request["rows"]:
+                    return rows_document(load_rows(run, request["task"]))
                 return result_document(run.id, request["task"], load_result(run, request["task"]))
             case "made":
                 from meshflow.web.artifacts import list_artifacts

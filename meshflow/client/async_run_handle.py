@@ -32,6 +32,7 @@ from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient
+    from meshflow.views.rows import Row
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -165,6 +166,14 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         if task is None or timeout is not None:
             await self.wait(timeout)
         return await self._perform(partial(self._blocking.result, task, dag))
+
+    async def rows(
+        self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None
+    ) -> "list[Row]":
+        """Each row of a mapped task, with its input, its state, and its value or error; as `RunHandle.rows`."""
+        if task is None or timeout is not None:
+            await self.wait(timeout)
+        return await self._perform(partial(self._blocking.rows, task, dag))
 
     async def results(
         self, timeout: Duration | None = None, *, return_exceptions: bool = False, timeout_s: Duration | None = None

@@ -32,6 +32,7 @@ from meshflow.session.runs.session import Session
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, WaitTimeout
+from meshflow.views.rows import Row
 from meshflow.views.run import RunView
 
 __getattr__ = names_of("meshflow.client.client", "PageClient")
@@ -219,6 +220,13 @@ class PageRun(RunHandle):
             raise RunFailed(f"run {self.id} ended {state.value}" + (why and f": {why}"))
         query = "" if task is None else "?" + urlencode({"task": task if dag is None else f"{dag}/{task}"})
         return self._page.request(f"/runs/{self.id}/result{query}")["value"]
+
+    def rows(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> list[Row]:
+        """As `RunHandle.rows`, with the values in the forms of JSON."""
+        if task is None or timeout is not None:
+            self.wait(timeout)
+        query = urlencode({"task": "/".join(filter(None, (dag, task))), "rows": 1})
+        return [Row(**each) for each in self._page.request(f"/runs/{self.id}/result?{query}")["items"]]
 
     def logs(
         self, *, follow: bool = False, task: str | None = None, attempt: int | None = None, view: RunView | None = None

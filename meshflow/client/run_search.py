@@ -1,4 +1,4 @@
-"""Finds workflow runs by their arguments, and by the files that they have read or made."""
+"""Finds workflow runs by their arguments, by the rows of their maps, and by the files that they have read or made."""
 
 import hashlib
 import math
@@ -13,11 +13,13 @@ from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.ids import RunId, workflow_of
-from meshflow.labels import without_secrets
+from meshflow.labels import ELLIPSIS, values_in, without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.protocol import wire
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, brief_state, decode
+from meshflow.protocol.graph import MANY, DagDefinition, Tasks
 from meshflow.protocol.records import RunRecord, State, TaskEnded
-from meshflow.protocol.requests import GetField, ListRuns, Pickled
+from meshflow.protocol.requests import GetBlob, GetField, ListRuns, Pickled
 from meshflow.session.runs.logs import task_ends
 from meshflow.session.runs.summary import Summaries
 
@@ -124,6 +126,29 @@ def path_matches(pattern: str, path: str) -> bool:
     return is_pattern and (fnmatchcase(path, pattern) or fnmatchcase(path, f"*/{pattern}"))
 
 
+def _row_fits(patterns: Mapping[str, str], label: str) -> bool | None:
+    """Whether a row has all these values. None: it may, but its label has left out a part of one."""
+    texts, is_sure = values_in(label), True
+    for name, pattern in patterns.items():
+        if name not in texts:
+            return False
+        if value_matches(pattern, texts[name]) or _is_same_number(pattern, texts[name]):
+            continue
+        pieces = texts[name].split(ELLIPSIS)
+        if len(pieces) == 1 or not all(piece in pattern for piece in pieces):
+            return False
+        is_sure = False
+    return is_sure or None
+
+
+def _is_same_number(pattern: str, text: str) -> bool:
+    """Only a float has other spellings. `007` is a name."""
+    try:
+        return repr(float(text)) == text and float(pattern) == float(text)
+    except ValueError:
+        return False
+
+
 class _FileQuery:
     """The file that is searched for. If it exists here, its content identifies it too."""
 
@@ -183,9 +208,9 @@ class RunSearch:
         self._file = None if file is None else _FileQuery(file)
         self._workflow, self._states, self._since, self._before = workflow, states, since, before
         self.names: set[str] = set()
-        """The names of the arguments of the runs that were looked at."""
+        """The names of the arguments and of the rows of the runs that were looked at."""
         self.undecided: list[RunId] = []
-        """The runs that may fit, but whose large argument was not kept."""
+        """The runs that may fit, but whose large argument, or long value in a row, was not kept."""
 
     def first(self, count: int | None) -> list[Match]:
         """The newest runs that fit; None: all.
@@ -197,24 +222,60 @@ class RunSearch:
 
     def _matches(self) -> Iterator[Match]:
         for page in all_runs(self._client, self._workflow, self._before):
-            records = [record for record in page if record.created_at >= self._since and self._is_match(record)]
+            records = self._fitting([record for record in page if record.created_at >= self._since])
             yield from map(Match, records) if self._file is None else self._with_file(records, self._file)
             if page and page[-1].created_at < self._since:
                 return
 
-    def _is_match(self, record: RunRecord) -> bool:
-        if self._states and self._state_of(record) not in self._states:
-            return False
-        own = full_arguments(self._client, record, self._arguments) if self._arguments else {}
-        self.names.update(own)
-        unknown = [name for name in self._arguments if own.get(name.partition(".")[0]) is ...]
-        known = ((name, pattern) for name, pattern in self._arguments.items() if name not in unknown)
-        is_match = all(
-            name in own and value_matches(pattern, without_secrets(own[name], name)) for name, pattern in known
-        )
-        if is_match and unknown:
-            self.undecided.append(record.run)
-        return is_match and not unknown
+    def _fitting(self, records: Sequence[RunRecord]) -> list[RunRecord]:
+        """A name that is no argument of a run is looked for in its rows."""
+        fits: dict[RunId, bool | None] = {}
+        of_rows: dict[RunId, dict[str, str]] = {}
+        for record in records:
+            if self._states and self._state_of(record) not in self._states:
+                continue
+            own = full_arguments(self._client, record, self._arguments) if self._arguments else {}
+            self.names.update(own)
+            known = {name: each for name, each in self._arguments.items() if own.get(name.partition(".")[0]) is not ...}
+            if all(
+                value_matches(each, without_secrets(own[name], name)) for name, each in known.items() if name in own
+            ):
+                fits[record.run] = len(known) == len(self._arguments) or None
+                if others := {name: each for name, each in known.items() if name not in own}:
+                    of_rows[record.run] = others
+        for run, has_row in self._have_rows(of_rows).items():
+            fits[run] = has_row and fits[run]
+        self.undecided += [run for run, fit in fits.items() if fit is None]
+        return [record for record in records if fits.get(record.run)]
+
+    def _have_rows(self, patterns: Mapping[RunId, Mapping[str, str]]) -> dict[RunId, bool | None]:
+        """For each run, whether one of its rows fits, as in `_row_fits`."""
+        found: dict[RunId, bool | None] = dict.fromkeys(patterns, False)
+        unsplit = {dag.run: self._map_count(dag) for dag in self._dag_runs(patterns)}
+        wanted = [dag_run for dag_run, count in unsplit.items() if count]
+        for dag_run, end in task_ends(self._client, wanted, with_values=False, is_enough=lambda run: not unsplit[run]):
+            if not isinstance(end, TaskEnded) or end.rows is None:
+                continue
+            unsplit[dag_run] -= 1
+            if not found[run := workflow_of(dag_run)]:
+                self.names.update(values_in(end.labels.partition("\n")[0]))
+                if all(f"{name}=" in end.labels for name in patterns[run]):
+                    fits = {found[run], *(_row_fits(patterns[run], label) for label in end.labels.split("\n"))}
+                    found[run] = True in fits or (None if None in fits else False)
+        return found
+
+    def _map_count(self, dag: RunRecord) -> float:
+        """The number of mapped tasks, after whose splits a log has no labels. Infinity: it is read to its end."""
+        if dag.total < MANY:
+            return math.inf
+        blob = self._client.ask(GetBlob(workflow_of(dag.run), f"dag/{dag.name.rpartition(':')[0]}"))
+        if not isinstance(blob, bytes):
+            return math.inf
+        return sum(each.splits is not None for each in Tasks.of(wire.decode(DagDefinition, blob).spec.tasks).shapes)
+
+    def _dag_runs(self, runs: Collection[RunId]) -> list[RunRecord]:
+        answers = self._client.mesh.perform([ListRuns(parent=run) for run in runs]) if runs else ()
+        return [dag for dags in answers if isinstance(dags, tuple) for dag in dags]
 
     def _state_of(self, record: RunRecord) -> str:
         """The word that lists show, such as `waiting`."""
@@ -227,11 +288,9 @@ class RunSearch:
         return self._client.nodes()
 
     def _with_file(self, records: Sequence[RunRecord], file: _FileQuery) -> Iterator[Match]:
-        answers = self._client.mesh.perform([ListRuns(parent=record.run) for record in records])
-        dag_runs = [dag.run for dags in answers if isinstance(dags, tuple) for dag in dags]
         uses: dict[RunId, dict[FileUse | None, None]] = {record.run: {} for record in records}
         unobserved: set[RunId] = set()
-        for run, end in task_ends(self._client, dag_runs):
+        for run, end in task_ends(self._client, [dag.run for dag in self._dag_runs(uses)]):
             if isinstance(end, TaskEnded) and end.dependencies:
                 uses[workflow_of(run)].update(dict.fromkeys(map(file.use_in, decode(end.dependencies).dependencies)))
             elif isinstance(end, TaskEnded) and _STEP_FILES in end.value.inline:

@@ -3,10 +3,11 @@
 Invariants:
 1. Without a width, as for a pipe, all values are there, with all their digits. An array is a line for each row.
 2. With a width, no line is longer, unless one word is; so a terminal never breaks a number. Wide tables are rounded,
-   and then continued below. Long tables and arrays are shortened.
+   and then continued below. What does not fit the height loses its middle, and is not converted.
 3. A table says what is rounded. The columns that name its rows never are, and different values stay different.
 """
 
+import itertools
 import math
 import re
 import textwrap
@@ -20,11 +21,18 @@ from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, ta
 _GAP = "  "
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _MAX_ITEMS = 1000
-"""With a width, longer tables and lists have only their first and last `_END_ITEMS`."""
+"""In a cell of the page, longer lists have only their first and last `_END_ITEMS`."""
 _END_ITEMS = 10
+_ITEM_CHARS = 80
+"""A text counts as an item for each line, or for so many characters."""
+_NUMBER_CHARS = 12
+_CLIPPED_DEPTH = 5
 _MAX_BYTES = 100
 _MAX_DEPTH = 50
 _DIGITS = 6
+
+_Tables = dict[int, tuple[object, Table]]
+"""The tables that were made of values, by their ids. The value is kept, so that no other gets its id."""
 
 
 class Text(NamedTuple):
@@ -35,54 +43,96 @@ class Text(NamedTuple):
     """False: something is left out or rounded, or is only named, such as a picture."""
 
 
-def as_text(value: Any, width: float = math.inf) -> Text:
-    """The value for a terminal with so many columns, or for a pipe."""
-    if isinstance(value, str):
-        return Text("\n".join(part for line in value.split("\n") for part in _wrapped(line, width)), True)
-    writer = _Writer(is_terminal=width < math.inf)
-    return Text("\n".join(writer.lines(value, width, 0)), writer.is_whole)
+def as_text(value: Any, width: float = math.inf, height: int = 40) -> Text:
+    """The value for a terminal with so many columns and lines, or for a pipe."""
+    if width == math.inf:
+        writer = _Writer()
+        return Text(value if isinstance(value, str) else "\n".join(writer.lines(value, width, 0)), writer.is_whole)
+    tables: _Tables = {}
+    fitting = None
+    for power in itertools.count(1):  # Twice as many items each time, so that the work is that of a few screens.
+        writer = _Writer(2 ** (power + 1), 2**power, tables)
+        lines = writer.lines(value, width, 0)
+        if sum(max(1, math.ceil(_cells(line) / width)) for line in lines) > height:
+            break
+        fitting = Text("\n".join(lines), writer.is_whole)
+        if not writer.is_shortened:
+            return fitting
+    if fitting is None and len(lines) <= height:
+        return Text("\n".join(lines), writer.is_whole)
+    return fitting or Text("\n".join([*lines[: height // 2], "...", *lines[1 - height // 2 :]]), False)
 
 
 def as_line(value: Any) -> str:
     """The value as in a cell of a table: numbers have all their digits, and long lists are shortened."""
-    return _Writer(is_terminal=True).cell(value)
+    return _Writer(_MAX_ITEMS, _END_ITEMS).cell(value)
 
 
 class _Writer:
-    def __init__(self, *, is_terminal: bool) -> None:
+    """Of more than `most` items, it writes the first and the last `ends`. Without `most`, it writes for a pipe."""
+
+    def __init__(self, most: float = math.inf, ends: int = 0, tables: _Tables | None = None) -> None:
         self.is_whole = True
-        self._is_terminal = is_terminal
+        self.is_shortened = False
+        self._is_terminal = most < math.inf
+        self._most, self._ends = most, ends
+        self._tables = {} if tables is None else tables
 
     def lines(self, value: Any, width: float, depth: int) -> list[str]:
         if depth > _MAX_DEPTH:
             self.is_whole = False
             return ["..."]
         if isinstance(value, str):
-            return [line for each in value.splitlines() for line in _wrapped(_printable(each), width)]
-        if (table := table_of(value) or _table_from_rows(value)) is not None:
+            text = self._short_text(value)
+            own_lines = [*map(_printable, text.splitlines())] if depth else text.split("\n")
+            return [line for each in self._shortened(own_lines, "...") for line in _wrapped(each, width)]
+        if (table := self._table_of(value)) is not None:
             own = len(getattr(value, "columns", [0])) if library_of(value) == "pandas" else len(table.names)
-            return self._table(table, width, max(1, len(table.names) - own))
+            rows, columns = len(table.columns[0]) if table.columns else 0, len(table.columns)
+            is_large = rows > self._most or columns > 2 * self._most
+            size = [f"{rows:,} row{'s' * (rows != 1)} x {columns:,} column{'s' * (columns != 1)}"] if is_large else []
+            return self._table(table, width, max(1, len(table.names) - own)) + size
         if isinstance(value, Mapping) and value:
             return self._entries(value, width, depth)
-        if isinstance(value, list | tuple) and any(_is_long(each) for each in value[:1]):
+        if isinstance(value, list | tuple) and any(self._is_long(each) for each in value[:1]):
             return self._entries({f"[{place}]": each for place, each in enumerate(value)}, width, depth)
         if fields := fields_of(value):
             return self._entries(fields, width, depth)
-        if (
-            getattr(value, "ndim", 0) in (1, 2)
-            and hasattr(value, "tolist")
-            and (lines := self._array(value, width, depth))
-        ):
-            return lines
+        size = [_shape_text(value)] if self._is_large_array(value) else []
+        is_flat = getattr(value, "ndim", 0) in (1, 2) and hasattr(value, "tolist")
+        if is_flat and (lines := self._array(value, width, depth)):
+            return lines + size
         if callable(to_string := getattr(value, "to_string", None)):
             return str(to_string()).splitlines()
-        return _wrapped(self.cell(value), width)
+        return _wrapped(self.cell(value), width) + size
+
+    def _table_of(self, value: Any) -> Table | None:
+        if id(value) in self._tables:
+            return self._tables[id(value)][1]
+        table = table_of(value) or _table_from_rows(value)
+        if table is not None and self._is_terminal:
+            self._tables[id(value)] = value, table
+        return table
+
+    def _is_long(self, item: Any) -> bool:
+        """Whether an item of a list needs lines of its own."""
+        is_frame = self._is_terminal and _is_array(item) and item.ndim > 1
+        return is_frame or (isinstance(item, bytes) and len(item) > _MAX_BYTES) or table_of(item) is not None
+
+    def _is_large_array(self, value: Any) -> bool:
+        return _is_array(value) and max(value.shape) > self._most
 
     def _array(self, array: Any, width: float, depth: int) -> list[str]:
         """In a pipe, the form that `numpy.loadtxt` reads. Empty: it is better written as a list."""
         if array.ndim == 1 and (self._is_terminal or depth):
             return []
-        rows = jsonable(array)
+        if self._is_large_array(array):
+            count = max(1, min(self._ends, int(width) // (2 * _NUMBER_CHARS)))  # So that it is not continued below.
+            kept = self._shortened(array, ["..."] * array.shape[1])
+            rows = jsonable([[*row[:count], "...", *row[-count:]] if len(row) > 2 * count else row for row in kept])
+            self.is_whole, self.is_shortened = False, True
+        else:
+            rows = jsonable(array)
         if not isinstance(rows, list):
             return []
         columns = [rows] if array.ndim == 1 else [list(column) for column in zip(*rows, strict=True)]
@@ -90,10 +140,12 @@ class _Writer:
 
     def _entries(self, entries: Mapping[Any, Any], width: float, depth: int) -> list[str]:
         """Short values are beside their keys, others below them."""
-        keys = [_printable(key) for key in labels(entries)]
-        key_width = max(map(_cells, keys))
+        pairs = list(zip(labels(entries), entries.values(), strict=True))
+        # The outermost keys say most about a value, so more of them stay.
+        pairs = [(self.cell(key), value) for key, value in self._shortened(pairs, ("...", ""), 1 if depth else 2)]
+        key_width = max(_cells(key) for key, _ in pairs)
         lines = []
-        for key, value in self._shortened(list(zip(keys, entries.values(), strict=True)), ("...", "")):
+        for key, value in pairs:
             own = self.lines(value, width - len(_GAP), depth + 1) or [""]
             inline = f"{_padded(key, key_width)}{_GAP}{own[0]}".rstrip()
             if len(own) == 1 and _cells(inline) <= width and not isinstance(value, Mapping):
@@ -104,11 +156,10 @@ class _Writer:
 
     def _table(self, table: Table, width: float, label_count: int) -> list[str]:
         """The first `label_count` columns name the rows."""
-        values = [self._shortened(column, "...") for column in table.columns]
-        if self._is_terminal and len(values) > _MAX_ITEMS:
-            values = self._shortened(values, ["..."] * len(values[0]))
-        heads = [[_printable(name)] for name in self._shortened(table.names, "...")] or [[]] * len(values)
-        columns = [head + [self.cell(cell) for cell in column] for head, column in zip(heads, values, strict=True)]
+        gap = ["..."] * len(table.columns[0] if table.columns else ())
+        values = [self._shortened(column, "...") for column in self._shortened(table.columns, gap, 2)]
+        heads = [[self.cell(name)] for name in self._shortened(table.names, "...", 2)] or [[]] * len(values)
+        columns = [[*head, *map(self._table_cell, column)] for head, column in zip(heads, values, strict=True)]
         rounded = []
         if self._is_terminal and _total(columns) > width:
             for place in range(label_count, len(columns)):
@@ -124,44 +175,76 @@ class _Writer:
             lines.append(f"rounded to {_DIGITS} digits" + (names and f": {names}"))
         return [part for line in lines for part in _wrapped(line, width)]
 
-    def _shortened(self, items: list[Any], gap: object) -> list[Any]:
-        if not self._is_terminal or len(items) <= _MAX_ITEMS:
+    def _table_cell(self, value: Any) -> str:
+        if self._is_large_array(value):
+            self.is_whole, self.is_shortened = False, True
+            return f"<{_shape_text(value)}>"
+        return self.cell(value)
+
+    def _shortened(self, items: Any, gap: object, times: int = 1) -> Any:
+        if len(items) <= self._most * times:
             return items
-        self.is_whole = False
-        return [*items[:_END_ITEMS], gap, *items[-_END_ITEMS:]]
+        self.is_whole, self.is_shortened = False, True
+        return [*items[: self._ends * times], gap, *items[-self._ends * times :]]
+
+    def _short_text(self, text: str) -> str:
+        """A number at the gap is left out whole."""
+        if len(text) <= self._most * _ITEM_CHARS:
+            return text
+        self.is_whole, self.is_shortened = False, True
+        count, digits = self._ends * _ITEM_CHARS, "0123456789.-"
+        return f"{text[:count].rstrip(digits)} ... {text[-count:].lstrip(digits)}"
+
+    def _clipped(self, value: Any, depth: int = 0) -> Any:
+        """The value with `...` in place of the items that are not written."""
+        if not self._is_terminal or depth > _CLIPPED_DEPTH:
+            return value
+        if type(value) is dict:
+            return {key: self._clipped(each, depth + 1) for key, each in value.items()}
+        if type(value) in (list, tuple) or self._is_large_array(value):
+            return [self._clipped(each, depth + 1) for each in self._shortened(value, "...")]
+        return value
 
     def cell(self, value: Any) -> str:
         """The value in one line."""
         if type(value) is float:
             return repr(value)
         if isinstance(value, str):
-            return _printable(value)
+            return _printable(self._short_text(value))
         if isinstance(value, bytes):
             self.is_whole &= len(value) <= _MAX_BYTES
             return repr(value) if len(value) <= _MAX_BYTES else f"<{len(value)} bytes>"
         if type(value) is tuple and {int, float, str}.issuperset(map(type, value)) and len(value) <= _MAX_ITEMS:
             return repr(value)
+        value = self._clipped(value)
         try:
             plain = jsonable(value, is_exact=True)
         except UsageError:
             self.is_whole = False
             plain = jsonable(value)
-        return _printable(plain) if isinstance(plain, str) else self._nested(plain)
+        return self.cell(plain) if isinstance(plain, str) else self._nested(plain)
 
     def _nested(self, plain: Any) -> str:
         if isinstance(plain, list):
-            return f"[{', '.join(map(self._nested, self._shortened(plain, ...)))}]"
+            return f"[{', '.join(map(self._nested, self._shortened(plain, '...')))}]"
         if isinstance(plain, dict):
-            return "{" + ", ".join(f"{key!r}: {self._nested(each)}" for key, each in plain.items()) + "}"
+            keys = self._shortened([*plain], ...)
+            return (
+                "{" + ", ".join("..." if key is ... else f"{key!r}: {self._nested(plain[key])}" for key in keys) + "}"
+            )
         if isinstance(plain, str) and len(plain) > _MAX_ITEMS and self._is_terminal:
             self.is_whole = False
             return f"<{len(plain)} characters>"
-        return "..." if plain is ... else repr(plain)
+        return "..." if self.is_shortened and plain == "..." else repr(plain)
 
 
-def _is_long(item: Any) -> bool:
-    """Whether an item of a list needs lines of its own."""
-    return (isinstance(item, bytes) and len(item) > _MAX_BYTES) or table_of(item) is not None
+def _is_array(value: Any) -> bool:
+    """Whether it is an array or a tensor whose items are all that it has."""
+    return type(value).__name__ in ("ndarray", "MaskedArray", "memmap", "Tensor") and bool(getattr(value, "ndim", 0))
+
+
+def _shape_text(array: Any) -> str:
+    return f"{' x '.join(f'{length:,}' for length in array.shape)} {array.dtype}"
 
 
 def _table_from_rows(value: Any) -> Table | None:

@@ -7,6 +7,7 @@ one.
 Invariant: every error is a JSON document that says why.
 """
 
+import hashlib
 import json
 import logging
 import re
@@ -21,6 +22,7 @@ from starlette.routing import Route
 
 from meshflow.client.documents import Document, document
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.protocol.requests import GetField
 from meshflow.session.runs.logs import stored_lines
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
@@ -29,7 +31,7 @@ from meshflow.web.attachments import attachment
 from meshflow.web.changes import ChangeFeed
 from meshflow.web.problems import describe_error
 from meshflow.web.queries import Query, QueryContext, QueryRequest
-from meshflow.web.worker import answer_of_worker
+from meshflow.web.worker import AnswerCache, answer_of_worker
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -76,6 +78,7 @@ class Api(QueryContext):
         super().__init__(client)
         self.changes = ChangeFeed(client)
         self._options = options
+        self._answers = AnswerCache()
 
     def routes(self) -> list[Route]:
         """The routes for the application."""
@@ -97,9 +100,27 @@ class Api(QueryContext):
 
         return handler
 
-    async def in_worker(self, action: str, timeout_s: float = _COMMAND_S, **details: object) -> Response:
+    async def in_worker(self, action: str, timeout_s: float = _COMMAND_S, **details: object) -> StreamingResponse:
         """The answer of a process that may run code of users."""
         return await answer_of_worker(self._options, {"action": action, **details}, timeout_s)
+
+    async def values(self, action: str, request: Request, timeout_s: float = _COMMAND_S, **details: object) -> Response:
+        """The same for the values of the run in the request. Of an ended run, they are read only once."""
+        run, version = await run_in_threadpool(self._versioned, request.path_params["run"])
+        if not version:
+            return await self.in_worker(action, timeout_s, run=run, **details)
+        key = json.dumps([action, run, version, details], sort_keys=True)
+        if (kept := self._answers.get(key)) is not None:
+            return kept
+        return await self._answers.keep(key, await self.in_worker(action, timeout_s, run=run, **details))
+
+    def _versioned(self, reference: str) -> tuple[str, str]:
+        """The id of a run, and a digest of its document, which programs can change after its end. Empty: it is open."""
+        run = self.client.run(reference)
+        if not run.state.is_final:
+            return run.id, ""
+        fields = self.client.ask(GetField(run.id, "data", ""))
+        return run.id, hashlib.sha256(ascii(fields).encode()).hexdigest()
 
 
 def json_response(content: Document, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
@@ -195,15 +216,16 @@ async def _workflows(api: Api, request: Request) -> Response:
 
 
 async def _result(api: Api, request: Request) -> Response:
-    return await api.in_worker("result", run=await _run_id(api, request), task=request.query_params.get("task", ""))
+    query = request.query_params
+    return await api.values("result", request, task=query.get("task", ""), rows="rows" in query)
 
 
 async def _artifacts(api: Api, request: Request) -> Response:
-    return await api.in_worker("made", run=await _run_id(api, request), task=request.query_params.get("task", ""))
+    return await api.values("made", request, task=request.query_params.get("task", ""))
 
 
 async def _download(api: Api, request: Request) -> Response:
-    return await api.in_worker("download", _DOWNLOAD_S, run=await _run_id(api, request), query={**request.query_params})
+    return await api.values("download", request, _DOWNLOAD_S, query={**request.query_params})
 
 
 async def _report(api: Api, request: Request) -> Response:
@@ -271,6 +293,7 @@ def _pause_schedule(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
 
 
 _OF_RUN = {"limit": "the most to be listed"}
+_OF_ROWS = {"rows": "1: each row of a map, with its input, its state, and its value or error"}
 _OF_OUTPUT = {"task": "the name of a task", "attempt": "a number"}
 
 ENDPOINTS = (
@@ -307,9 +330,11 @@ ENDPOINTS = (
     Endpoint("GET", "/runs/{run}/download", _download, "A result, a part of one, a file or a notebook, whole.",
              {"task": "DAG/NAME of a task; without it, the result of the run", "format": "csv, xlsx, json, png, ...",
               "part": "positions in the value, as in `downloads` of /made", "file": "the key of a file of the task",
-              "notebook": "1: the executed notebook of the task", "document": "1: the document of the run"},
+              "notebook": "1: the executed notebook of the task", "document": "1: the document of the run",
+              **_OF_ROWS},
              media="application/octet-stream"),
-    Endpoint("GET", "/runs/{run}/result", _result, "What a run or a task returned.", {"task": "the name of a task"}),
+    Endpoint("GET", "/runs/{run}/result", _result, "What a run or a task returned.",
+             {"task": "the name of a task", **_OF_ROWS}),
     Endpoint("POST", "/runs/{run}/retry", _retry, "Run again what did not complete.",
              body={"dry_run": "only tell what would run again", "arguments": "changed arguments"}),
     Endpoint("POST", "/runs/{run}/stop", _end_run("stop"), "Start nothing new, and let running tasks end."),

@@ -23,7 +23,7 @@ from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.labels import without_secrets
 from meshflow.models.datastore import decode
-from meshflow.models.task_data import MultiTaskData, append_instance_result, empty_map_result, value_of
+from meshflow.models.task_data import MultiTaskData, returned_by, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.passwords import hide_passwords, is_secret_name
 from meshflow.pickling.run_data import fetched_by
@@ -32,14 +32,26 @@ from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.session.runs.data import fetcher
 from meshflow.session.runs.exports import copy_file, export, format_of
-from meshflow.session.runs.results import Pickle, available_results, find_result, save_requester
-from meshflow.session.runs.return_values import load_result, size_bytes, split_task, user_data
+from meshflow.session.runs.results import Pickle, find_result, result_readers, save_requester
+from meshflow.session.runs.return_values import load_result, load_rows, size_bytes, split_task, user_data
+from meshflow.session.runs.rows import in_format
 from meshflow.strict_json import dumps
 from meshflow.views.references import NotFound
+from meshflow.views.rows import Row, for_people, row_of, tally
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
-from meshflow.web.parts import MAX_BYTES, Part, inner_value, parts_of, parts_of_file, text_part
+from meshflow.web.parts import (
+    MAX_BYTES,
+    Links,
+    Part,
+    inner_value,
+    parts_of,
+    parts_of_file,
+    parts_of_rows,
+    text_part,
+    warn_of_misreading,
+)
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -58,10 +70,14 @@ _MAX_CHARS = 24 * 1024 * 1024
 _MAX_EMBEDDED_BYTES = 16 * 1024 * 1024
 """The size of all downloads in a report together."""
 
+_Pickles = Mapping[str, "Pickle | str"]
+"""The result of each completed task, or why it cannot be read."""
+
 
 def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offline: bool = False) -> Document:
     """The results, files and notebooks of a run and its document, or those of one task, `DAG/NAME`. At most
     `_MAX_TASKS` tasks are read. `is_offline`: the addresses of downloads contain their data; large ones are left out.
+    Its `may_change` says that a value could not be read for a reason that may pass.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
@@ -70,7 +86,7 @@ def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offl
     reader.read_notebooks(_started(view, task))  # First, so that there is room for those that have failed.
     for dag in view.dags.values():
         found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_relevance(dag)
-        found = [each for each in found if each.state is State.COMPLETED]
+        found = [each for each in found if each.state is State.COMPLETED]  # A map has, once it is split.
         reader.read(dag, found[: max(0, _MAX_TASKS - total)])
         total += len(found)
     return document(
@@ -80,6 +96,7 @@ def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offl
         files=listing("files", reader.files[:_MAX_FILES], total=len(reader.files)),
         notebooks=listing("notebooks", reader.notebooks_without_file()),
         document=[] if task else reader.render(reader.document_parts),
+        may_change=reader.may_change,
     )
 
 
@@ -106,6 +123,9 @@ def download(client: "Client", run: "RunHandle", query: Mapping[str, str], file:
             raise NotFound(f"task {task!r} has executed no notebook")
         file.write(content)
         return _notebook_name(content)
+    if "rows" in query:
+        _write(in_format(load_rows(run, task), format_of(f"file.{form}")), form, file)
+        return _file_name(task or run.name, "rows", form)
     if not re.fullmatch(r"(\d{1,9}(\.\d{1,9})*)?", at, re.ASCII):
         raise UsageError(f"part is {at!r}; expected are positions such as 0.2")
     whole = _document(client, run.id) if "document" in query else user_data(load_result(run, task))
@@ -163,25 +183,41 @@ class _Reader:
         self._remaining_chars = _MAX_CHARS
         self._is_offline = is_offline
         self._embedded_chars = 0
+        self._in_result: dict[str, Part] = {}
+        """The tables and pictures in the result of the current dag run, by `_content`."""
+        self.may_change = False
 
     def read(self, dag: "DagView", tasks: Sequence["TaskView"]) -> None:
         if not tasks:
             return
         names = {name for task in tasks for name in _sources(dag, task)}
-        request_save = save_requester(self._client.mesh)
-        pickles = available_results(
-            self._client.ask, self._view, dag.name, names, request_save=request_save
-        )  # Reads the log only once.
+        pickles = self._pickles(dag, names)
+        self._in_result = {}
         for task in tasks:
             of_flow, of_task = partial(self._flow, dag, task), partial(self._result, dag, task, pickles)
             if parts := self.render(of_flow if self._run.record.has_parts else of_task):
-                own = [
-                    self._link(f"{task.name}.{form}", task=f"{dag.name}/{task.name}", format=form)
-                    for form in ("json", "pkl")
-                ]
+                query = {"task": f"{dag.name}/{task.name}"}
+                if any(dag.tasks[place].state is not State.COMPLETED for place in task.instances or ()):
+                    query["rows"] = "1"
+                own = [self._link(f"{task.name}.{form}", **query, format=form) for form in ("json", "pkl")]
                 more = {"parts": parts, "downloads": [] if self._is_offline else own}
                 rendered = document("shown", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more)
                 self.results.append(rendered)
+
+    def _pickles(self, dag: "DagView", names: set[str]) -> _Pickles:
+        """The log is read only once."""
+        request_save = save_requester(self._client.mesh)
+        try:
+            readers = result_readers(self._client.ask, self._view, dag.name, names)
+        except NotFound as problem:
+            return dict.fromkeys(names, str(problem))
+        found: dict[str, Pickle | str] = {}
+        for name, read in readers.items():
+            try:
+                found[name] = read(request_save, None)
+            except NotFound as problem:
+                found[name] = str(problem)
+        return found
 
     def read_notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> None:
         for dag, task in tasks:
@@ -263,50 +299,85 @@ class _Reader:
     def render(self, make: Callable[[], list[Part]]) -> list[Part]:
         try:
             parts = make()
-        except MeshflowError as problem:
-            return [text_part(str(problem), form="problem")]
         except Exception as problem:  # Unpickling and drawing run code of users, which may raise anything.
-            return [text_part(f"this cannot be shown here: {type(problem).__name__}: {problem}", form="problem")]
-        length = len(json.dumps(parts)) - sum(len(each["url"]) for part in parts for each in part.get("downloads", ()))
-        if length > self._remaining_chars:
-            return [text_part("left out, because the run has made more than one page can show", form="problem")]
-        self._remaining_chars -= length
+            return [text_part(self._why_unread(problem), form="problem")]
+        for place, part in enumerate(parts):
+            length = len(json.dumps(part)) - sum(len(each["url"]) for each in part.get("downloads", ()))
+            if length > self._remaining_chars:
+                rest = text_part("left out, because the run has made more than one page can show", form="problem")
+                return [*parts[:place], rest]
+            self._remaining_chars -= length
         return parts
+
+    def _why_unread(self, problem: Exception) -> str:
+        self.may_change |= not isinstance(problem, NotFound)
+        if isinstance(problem, MeshflowError):
+            return str(problem)
+        return f"this cannot be shown here: {type(problem).__name__}: {problem}"
 
     def _flow(self, dag: "DagView", task: "TaskView") -> list[Part]:
         value = user_data(load_result(self._run, name := f"{dag.name}/{task.name}"))
         links = partial(self._links, {"task": name}, size_bytes(value) <= MAX_BYTES)
         return [] if value is None else parts_of(value, "", links)
 
-    def _result(self, dag: "DagView", task: "TaskView", pickles: dict[str, Pickle]) -> list[Part]:
-        loaded = [self._load(dag, name, pickles) for name in _sources(dag, task)]
-        is_cut = len(loaded) < len(task.instances or ())
-        sizes = (len(each) if isinstance(each := pickles.get(name), bytes) else 0 for name in _sources(dag, task))
-        links = partial(self._links, {"task": f"{dag.name}/{task.name}"}, not is_cut and sum(sizes) <= MAX_BYTES)
-        if task.instances is None:
-            value = _plain(loaded[0])
-            return [] if value is None else parts_of(value, "", links)
-        items = empty_map_result()
-        for data in loaded:
-            append_instance_result(items, data)
-        parts = parts_of(_plain(items), "", links)
-        if is_cut:
-            parts[0]["name"] = f"the first {len(loaded)} of {len(task.instances)}{parts[0]['name']}"
-        return parts
+    def _result(self, dag: "DagView", task: "TaskView", pickles: _Pickles) -> list[Part]:
+        if task.instances is not None:
+            parts = self._rows(dag, task, pickles)
+        else:
+            value = _plain(self._load(dag, task.name, pickles))
+            parts = [] if value is None else parts_of(value, "", self._links_of(dag, task.name, pickles))
+        if task.name == dag.result:
+            self._in_result = {_content(part): part for part in parts if _content(part)}
+            return parts
+        new = [part for part in parts if _content(part) not in self._in_result]
+        if len(new) < len(parts):
+            count = len(parts) - len(new)
+            what = "it is" if len(parts) == 1 else "one part is" if count == 1 else f"{count} parts are"
+            new.append(text_part(f"{what} shown with the result of {dag.result}", form="note"))
+        return new
 
-    def _load(self, dag: "DagView", name: str, pickles: dict[str, Pickle]) -> MultiTaskData:
-        found: Pickle | list[Pickle] | None = pickles.get(name)  # It is empty if the task has passed on nothing.
-        if found is None:
-            found = find_result(
-                self._client.ask, self._view, name, dag.name, request_save=save_requester(self._client.mesh)
-            )
-        assert not isinstance(found, list)
+    def _links_of(self, dag: "DagView", name: str, pickles: _Pickles) -> Links:
+        return partial(self._links, {"task": f"{dag.name}/{name}"}, _size(pickles.get(name)) <= MAX_BYTES)
+
+    def _rows(self, dag: "DagView", task: "TaskView", pickles: _Pickles) -> list[Part]:
+        shown, every = _shown_instances(dag, task), [row_of(dag.tasks[place]) for place in task.instances or ()]
+        if not shown:
+            return [text_part(tally(every))]
+        rows = [self._row(dag, each, pickles) for each in shown]
+        table, *others = parts_of_rows(rows, len(every), lambda row: self._links_of(dag, row.task, pickles))
+        is_whole = len(rows) == len(every)
+        table["caption"] = tally(rows if is_whole else every)
+        is_small = is_whole and sum(_size(pickles.get(row.task)) for row in rows) <= MAX_BYTES
+        formats = ("pkl",) if any(part["form"] == "picture" for part in others) else ("csv", "xlsx", "json")
+        query = {"task": f"{dag.name}/{task.name}", "rows": "1"}
+        if not any(_has_secret_name(row.value) for row in rows if self._is_offline):
+            table["downloads"] = self._links(query, is_small, in_format(rows, formats[0]), "rows", (), formats)
+            warn_of_misreading(table["downloads"], for_people(rows))
+        if self._in_result and not others:  # The same values with their inputs say more.
+            for part in parts_of([row.value for row in rows] + [None] * (len(every) - len(rows))):
+                if earlier := self._in_result.pop(_content(part), None):
+                    name = earlier["name"]
+                    earlier.clear()
+                    earlier |= text_part(f"the rows of {task.name}, below", name, "note")
+        return [table, *others]
+
+    def _row(self, dag: "DagView", instance: "TaskView", pickles: _Pickles) -> Row:
+        if instance.state is not State.COMPLETED:
+            return row_of(instance)
+        try:
+            return row_of(instance, returned_by(self._load(dag, instance.name, pickles)))
+        except Exception as problem:  # As in `render`.
+            return row_of(instance, problem=self._why_unread(problem))
+
+    def _load(self, dag: "DagView", name: str, pickles: _Pickles) -> MultiTaskData:
+        if isinstance(found := pickles[name], str):
+            raise NotFound(found)
         data = load_data(found)
         for file in _files(data, name).values():
             own = file.key.rpartition("/")[2]
             downloads = [] if self._is_offline else [self._link(own, task=f"{dag.name}/{name}", file=file.key)]
             is_shown = len(self.files) < _MAX_SHOWN_FILES and file.size <= MAX_BYTES
-            parts = self.render(partial(self._content, file, downloads)) if is_shown else []
+            parts = self.render(partial(self._file_parts, file, downloads)) if is_shown else []
             place = f"{file.volume.url.rstrip('/')}/{file.key}"
             more = {
                 "key": file.key,
@@ -318,7 +389,7 @@ class _Reader:
             self.files.append(document("file", place, dag=dag.name, task=name, volume=file.volume.name, **more))
         return data
 
-    def _content(self, file: FileRef, downloads: list[dict[str, str]]) -> list[Part]:
+    def _file_parts(self, file: FileRef, downloads: list[dict[str, str]]) -> list[Part]:
         """In a report, this adds the file to its `downloads`."""
         copy_file(file, content := io.BytesIO())
         if self._is_offline:
@@ -335,7 +406,26 @@ def _sources(dag: "DagView", task: "TaskView") -> list[str]:
     """The tasks whose values are the result of this one."""
     if task.instances is None:
         return [task.name]
-    return [dag.tasks[place].name for place in task.instances[:_MAX_INSTANCES]]
+    return [each.name for each in _shown_instances(dag, task)]
+
+
+def _shown_instances(dag: "DagView", task: "TaskView") -> list["TaskView"]:
+    """In their order. Of too many, the first failed ones get up to half of the room, and then the completed ones."""
+    places = task.instances or range(0)
+    failed = {*islice((place for place in places if dag.tasks[place].state is State.FAILED), _MAX_INSTANCES // 2)}
+    ranked = sorted(places, key=lambda place: (place not in failed, dag.tasks[place].state is not State.COMPLETED))
+    return [dag.tasks[place] for place in sorted(ranked[:_MAX_INSTANCES])]
+
+
+def _size(pickle: "Pickle | str | None") -> int:
+    return len(pickle) if isinstance(pickle, bytes) else 0
+
+
+def _content(part: Part) -> str:
+    """What a picture, a table or a long text shows, without its name. Empty: it is short enough to be repeated."""
+    if part["form"] != "picture" and not part.get("downloads") and not part.get("columns"):
+        return ""
+    return json.dumps([part.get(key) for key in ("url", "caption", "columns", "rows", "total", "text")])
 
 
 def _plain(data: MultiTaskData) -> Any:

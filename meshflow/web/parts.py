@@ -23,13 +23,15 @@ from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
-from meshflow.session.runs.exports import as_array, image_bytes, image_format, misread_in_csv
+from meshflow.session.runs.exports import as_array, figure_of, image_bytes, image_format, misread_in_csv
 from meshflow.session.runs.return_values import size_bytes
 from meshflow.views.result_text import as_line
+from meshflow.views.rows import Row, for_people
+from meshflow.web.frames import frame_of, is_frame
 
 Part = dict[str, Any]
 """Has `name` and `form`. The form `text` has `text`, `code` too, `picture` has `url`, and `table` has `columns`, `rows`
-and `total`. `downloads` lists the files with its whole value."""
+and `total`. `downloads` lists the files with its whole value, and `caption` stands below it."""
 
 MAX_BYTES = 4 * 1024 * 1024
 """Larger pictures and files are only named."""
@@ -38,6 +40,7 @@ _TABLE_FORMATS = ("csv", "xlsx")
 _MAX_ROWS = 200
 _MAX_COLUMNS = 40
 _MAX_PARTS = 50
+_MAX_ROW_PARTS = 24
 _MAX_CHARS = 20_000
 _MAX_CELL_CHARS = 200
 _MAX_DEPTH = 4
@@ -59,13 +62,15 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
         if not links or not formats:
             return part
         downloads = links(value, name, at, formats)
-        for each in downloads:
-            if each["format"] == "csv" and _is_misread(value):
-                each["warning"] = "a spreadsheet would change cells of the csv, but not of the xlsx"
+        warn_of_misreading(downloads, value)
         return part | {"downloads": downloads}
 
     if form := _browser_format(data := image_bytes(value)):
         return [with_downloads(_picture(data, name) or {}, form)]
+    if is_frame(value):
+        frame = frame_of(value)
+        picture = (_picture(frame.png, name) or {}) | {"caption": frame.caption}
+        return [with_downloads(picture, *_formats(value))]
     if part := _table(value, name):
         return [with_downloads(part, *_formats(value))]
     entries = _entries(value)
@@ -92,6 +97,29 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     if len(text) > _MAX_CELL_CHARS or (hasattr(value, "ndim") and value.ndim and ("..." in text or not at)):
         return [with_downloads(text_part(text, name), *_formats(value))]
     return [text_part(text, name)]
+
+
+def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Links]) -> list[Part]:
+    """The table of some of the `total` rows of a map. The pictures and tables in their values follow it."""
+    lines, parts, left_out = [], list[Part](), 0
+    for row in rows:
+        entries = _entries(row.value)
+        if _has_own_part(row.value):
+            large, small = {tuple[int, ...](): (row.value, "")}, None
+        else:
+            own = enumerate(entries.items())
+            large = {(place,): (each, f": {key}") for place, (key, each) in own if _has_own_part(each)}
+            small = {key: each for key, each in entries.items() if not _has_own_part(each)} if large else row.value
+        lines.append(row._replace(value=small))
+        for at, (value, key) in large.items():
+            if len(parts) < _MAX_ROW_PARTS:
+                parts += parts_of(value, f"{row.task} {row.input}".strip() + key, links_of(row), at)
+            else:
+                left_out += 1
+    cells = for_people(lines)
+    table = _rows("", [*cells[0]], [[*line.values()] for line in cells], total)
+    rest = [text_part(f"and {left_out} more; choose a row to see its value")] if left_out else []
+    return [table | {"tasks": [row.task for row in rows]}, *parts, *rest]
 
 
 def inner_value(value: Any, at: Sequence[int]) -> tuple[Any, str]:
@@ -132,6 +160,13 @@ def _text(value: Any) -> str:
         return str(as_array(value) if is_tensor and numpy and not value.is_sparse else value)
 
 
+def warn_of_misreading(downloads: Sequence[dict[str, str]], value: Any) -> None:
+    """Add a warning to the CSV among the downloads of a value, if a spreadsheet would change one of its cells."""
+    for each in downloads:
+        if each["format"] == "csv" and _is_misread(value):
+            each["warning"] = "a spreadsheet would change cells of the csv, but not of the xlsx"
+
+
 def _is_misread(value: Any) -> bool:
     """Of a large table, only the rows that are shown are searched. No cell is named, for it may be a secret."""
     try:
@@ -141,7 +176,16 @@ def _is_misread(value: Any) -> bool:
 
 
 def _has_own_part(value: Any) -> bool:
-    return hasattr(value, "columns") or bool(_browser_format(image_bytes(value)))
+    """Whether it is a table of a library, a frame or a picture. No figure is drawn for this."""
+    is_table = hasattr(value, "columns") or (library_of(value) != "" and table_of(_head(value)) is not None)
+    return is_table or is_frame(value) or figure_of(value) is not None or bool(_browser_format(image_bytes(value)))
+
+
+def _head(value: Any) -> Any:
+    """The rows that are shown of a table or an array of a library. None: it has no rows."""
+    if not getattr(value, "shape", ()):
+        return None
+    return value.head(_MAX_ROWS) if library_of(value) == "pandas" and hasattr(value, "head") else value[:_MAX_ROWS]
 
 
 def _formats(value: Any) -> list[str]:
@@ -219,10 +263,8 @@ def _table(value: Any, name: str) -> Part | None:
     if hasattr(value, "itertuples") and hasattr(value, "columns"):  # A table of pandas, with its index.
         columns = [", ".join(str(level) for level in value.index.names if level is not None), *value.columns]
         return _rows(name, columns, list(islice(value.itertuples(), _MAX_ROWS)), len(value))
-    if library_of(value) and hasattr(value, "shape") and value.shape:
-        head = value.head(_MAX_ROWS) if library_of(value) == "pandas" and hasattr(value, "head") else value[:_MAX_ROWS]
-        if (table := table_of(head)) is not None:
-            return _rows(name, table.names, list(zip(*table.columns, strict=True)), len(value))
+    if library_of(value) and (table := table_of(_head(value))) is not None:
+        return _rows(name, table.names, list(zip(*table.columns, strict=True)), len(value))
     if getattr(value, "ndim", 0) == 2 and hasattr(value, "tolist"):
         return _rows(name, range(value.shape[1]), value[:_MAX_ROWS, :_MAX_COLUMNS].tolist(), len(value))
     if not isinstance(value, list | tuple) or not value or fields_of(value):

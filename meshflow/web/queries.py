@@ -1,6 +1,5 @@
 """The data of the page about a mesh, as JSON documents. Commands print the same documents with `-o json`."""
 
-import math
 import re
 import time
 from collections import Counter, defaultdict
@@ -14,6 +13,7 @@ from meshflow.client.documents import (
     Document,
     calls_document,
     document,
+    elapsed,
     instant,
     line_document,
     listing,
@@ -36,13 +36,14 @@ from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
-from meshflow.protocol.records import RunRecord, State, Usage
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.resources import MEMORY, amounts_of, cpus_of
 from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, store_error_of, wait_reasons
 from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
-from meshflow.views.timeline import Span, bars, lanes
+from meshflow.views.timeline import Bar, Span, bars, lanes
 from meshflow.web.sources import sources
 from meshflow.web.views import CachedRun, ViewCache
 
@@ -320,12 +321,7 @@ def _slots(spans: Sequence[Span], critical: Collection[tuple[str, str]], tasks: 
     by_node = sorted(lanes(spans).items())
     finest_s = whole_s * sum(len(own) for _, own in by_node) / _MAX_SPANS if len(spans) > _MAX_SPANS else 0.0
     items = [
-        document(
-            "slot",
-            f"{node}/{number}",
-            node=node,
-            bars=[_span(bar.first, bar.end, critical) | {"count": bar.attempts} for bar in bars(lane, finest_s)],
-        )
+        document("slot", f"{node}/{number}", node=node, bars=[*_bars(lane, bars(lane, finest_s), critical)])
         for node, own in by_node
         for number, lane in enumerate(own)
     ]
@@ -336,44 +332,53 @@ def _slots(spans: Sequence[Span], critical: Collection[tuple[str, str]], tasks: 
     names = {task for _, task in critical}
     first = [span for span in spans if span.task in names and (span.dag, span.task) in critical][:_MAX_EXPLAINED]
     path = [_span(span, span.end, critical) for span in first]  # A bar of many attempts names only its first.
-    measured = [(task, task.usage) for task in tasks if task.usage and not task.is_reused]
+    ran = [task for task in tasks if (task.usage or task.needs) and not task.is_reused and not task.instances]
     uses = {
-        "by_node": _use(of_nodes, [(task.node, usage) for task, usage in measured]),
-        "by_task": _use(of_tasks, [(stem(task.name), usage) for task, usage in measured]),
+        "by_node": _use(of_nodes, ran, attrgetter("node")),
+        "by_task": _use(of_tasks, ran, lambda task: stem(task.name)),
     }
     return listing("slots", items, total=len(spans), critical=path, **uses)
 
 
-def _use(took_s: Mapping[str, Sequence[float]], measured: Sequence[tuple[str, Usage]]) -> list[Document]:
-    """Those that have used the most time, first."""
-    usages: dict[str, list[Usage]] = defaultdict(list)
-    for name, usage in measured:
-        usages[name].append(usage)
-    found = [
-        document(
+def _bars(lane: Sequence[Span], joined: Sequence[Bar], critical: Collection[tuple[str, str]]) -> Iterator[Document]:
+    """A bar of several attempts has the stem that most of them have."""
+    names = iter(stems(map(attrgetter("task"), lane)))
+    for bar in joined:
+        [(name, _)] = Counter(islice(names, bar.attempts)).most_common(1)
+        yield _span(bar.first, bar.end, critical) | {"count": bar.attempts, "stem": name}
+
+
+def _use(
+    took_s: Mapping[str, Sequence[float]], tasks: Sequence["TaskView"], name_of: Callable[["TaskView"], str]
+) -> list[Document]:
+    """Those that have used the most time, first. What they have used and asked for is the most of one attempt."""
+    groups: dict[str, list[TaskView]] = defaultdict(list)
+    for task in tasks:
+        groups[name_of(task)].append(task)
+    found = []
+    for name, own in took_s.items():
+        needs = {task.needs for task in groups[name]}
+        measured = [(task.usage, elapsed(task)) for task in groups[name] if task.usage]
+        use = document(
             "use",
             name,
             attempts=len(own),
             busy_s=round(sum(own), 6),
             longest_s=round(max(own), 6),
-            cpu_s=round(sum(each.cpu_s for each in usages[name]), 3) if usages[name] else None,
-            peak_bytes=max((each.peak_bytes for each in usages[name]), default=None),
+            cpu_s=round(sum(usage.cpu_s for usage, _ in measured), 3) if measured else None,
+            peak_bytes=max((usage.peak_bytes for usage, _ in measured), default=None),
+            used_cpus=max((round(usage.cpu_s / seconds, 2) for usage, seconds in measured if seconds), default=None),
+            asked_cpus=max(map(cpus_of, needs), default=1),
+            asked_bytes=max((amounts_of(each).get(MEMORY, 0) for each in needs), default=0) or None,
         )
-        for name, own in took_s.items()
-    ]
+        found.append(use)
     return sorted(found, key=lambda each: -each["busy_s"])[:_MAX_EXPLAINED]
 
 
 def _critical_tasks(view: "RunView") -> set[tuple[str, str]]:
-    """The dag runs and names of the tasks on the critical paths. Of a mapped task, this is its last instance."""
-    found = set()
-    for dag in view.dags.values():
-        for place in critical_tasks(dag.spec, dag.tasks) if dag.spec is not None else ():
-            instances = [dag.tasks[each] for each in dag.tasks[place].instances or () if dag.tasks[each].started_at]
-            found.add(
-                (dag.name, max(instances, key=lambda task: task.ended_at or math.inf, default=dag.tasks[place]).name)
-            )
-    return found
+    """The dag runs and names of the tasks and instances on the critical paths."""
+    defined = [(dag, dag.spec) for dag in view.dags.values() if dag.spec is not None]
+    return {(dag.name, dag.tasks[place].name) for dag, spec in defined for place in critical_tasks(spec, dag.tasks)}
 
 
 def _span(span: Span, end: float, critical: Collection[tuple[str, str]]) -> Document:
@@ -438,6 +443,7 @@ def task_detail(
         dag=dag,
         state=own and own.state.value,
         label=(own and own.label) or None,
+        has_rows=bool(own and own.instances),
         explanation=explanation,
         attempts=[event for event in events if event["event"] != "started"],
         started_at=started[-1]["at"] if started else None,

@@ -2,6 +2,7 @@
 
 The request goes to the process on its stdin, where it may have any size and content, and no other user sees it. The
 process writes the body of the answer into a file without a name, and then the status and the headers to its stdout.
+Answers that cannot change are kept as bytes (`AnswerCache`), because a new process takes seconds.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import json
 import os
 import signal
 import tempfile
+from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import IO
@@ -20,9 +22,46 @@ from meshflow.node.side_process import side_process
 
 _PIECE_BYTES = 1024 * 1024
 _MAX_STDERR_CHARS = 2000
+_ENTRY_BYTES = 1024
+"""About what a kept answer takes besides its key and its body."""
 
 
-async def answer_of_worker(options: Sequence[str], request: Mapping[str, object], timeout_s: float) -> Response:
+class AnswerCache:
+    """The latest answers, up to `max_bytes` in all. No answer takes more than half of that."""
+
+    def __init__(self, max_bytes: int = 64 * 1024 * 1024) -> None:
+        self._max_bytes = max_bytes
+        self._size_bytes = 0
+        self._answers: OrderedDict[str, tuple[bytes, Mapping[str, str]]] = OrderedDict()
+
+    def get(self, key: str) -> Response | None:
+        """The answer with this key; None: it is not kept."""
+        if key not in self._answers:
+            return None
+        self._answers.move_to_end(key)
+        body, headers = self._answers[key]
+        return Response(body, headers=headers)
+
+    async def keep(self, key: str, answer: StreamingResponse) -> Response:
+        """Keep an answer of `answer_of_worker`, unless it is an error, too large, or may change. Returns the same
+        answer, to be sent in its place."""
+        headers = dict(answer.headers)
+        is_large = int(headers["content-length"]) > self._max_bytes // 2
+        if answer.status_code != 200 or is_large or headers.get("cache-control") == "no-store":
+            return answer
+        body = b"".join([piece async for piece in answer.body_iterator if isinstance(piece, bytes)])
+        if key not in self._answers:
+            self._answers[key] = body, headers
+            self._size_bytes += _ENTRY_BYTES + len(key) + len(body)
+        while self._size_bytes > self._max_bytes:
+            oldest, (removed, _) = self._answers.popitem(last=False)
+            self._size_bytes -= _ENTRY_BYTES + len(oldest) + len(removed)
+        return Response(body, headers=headers)
+
+
+async def answer_of_worker(
+    options: Sequence[str], request: Mapping[str, object], timeout_s: float
+) -> StreamingResponse:
     """The answer to `request`. `options` of the command line connect the process to the mesh.
 
     Raises:

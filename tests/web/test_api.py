@@ -173,7 +173,7 @@ def test_the_page_runs_its_own_script_only_and_is_small(page: TestClient) -> Non
     assert EVIL not in answer.text
     files = [each for each in PAGE.iterdir() if each.is_file()]
     assert all(page.get(f"/{each.name}").status_code == 200 for each in files)
-    assert sum(each.stat().st_size for each in files) < 70_000
+    assert sum(each.stat().st_size for each in files) < 75_000
     script = (PAGE / "page.js").read_text()
     assert not [name for name in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write") if name in script]
 

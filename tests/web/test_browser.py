@@ -75,6 +75,23 @@ def gated(gate: str):
     return after(hold(gate))
 """
 
+FRAMES = """
+import os, time
+from pathlib import Path
+import numpy as np
+from meshflow import task, workflow
+
+@task
+def expose(number):
+    while number == 3 and not Path(os.environ["MESHFLOW_TEST_FOLDER"], "exposed").exists():
+        time.sleep(0.02)
+    return np.eye(32) * number
+
+@workflow
+def frames():
+    return expose.map(range(4))
+"""
+
 WIDE = f"""
 from meshflow.models import Dag
 from meshflow.tasks import PythonTask
@@ -96,7 +113,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
     """One node, which serves the page."""
     made = RealMesh(tmp_path_factory.mktemp("browser") / "mesh")
     try:
-        for name, text in {"scan.py": SCAN, "gated.py": GATED, "wide.py": WIDE}.items():
+        for name, text in {"scan.py": SCAN, "gated.py": GATED, "wide.py": WIDE, "frames.py": FRAMES}.items():
             made.write(name, text)
         made.start("lab1", DEFAULT_QUEUES, 2, "--web", "0")
         made.await_ready()
@@ -191,6 +208,18 @@ def check_what_was_made(page: Page) -> None:
     follow(page, "fit: completed")
     expect(panel(page, "Attempts")).to_contain_text("attempt 1, on lab1")
     expect(panel(page, "Result").get_by_role("img")).to_be_visible()
+
+
+def test_a_running_map_shows_its_done_rows_and_their_frames(page: Page, mesh: RealMesh) -> None:
+    run = mesh.submit(mesh.work / "frames.py")
+    page.goto(f"#/runs/{run.id}")
+    expect(page.locator(".box")).to_contain_text("3/4 done")
+    expect(page.get_by_role("list", name="Colours of the timeline")).to_contain_text("expose")
+    follow(page, "Results")
+    expect(page.get_by_role("row", name=re.compile("number=3 .*running"))).to_be_visible()
+    expect(page.get_by_role("img", name="expose[2] number=2")).to_have_js_property("naturalWidth", 32)
+    Path(mesh.environment["MESHFLOW_TEST_FOLDER"], "exposed").touch()
+    assert finish(run) is State.COMPLETED
 
 
 def test_run_page_shows_all_artifacts_and_escapes_markup(page: Page, scanned: RunHandle) -> None:

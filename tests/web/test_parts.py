@@ -37,7 +37,7 @@ def test_tables_and_pictures_in_a_dictionary_get_their_own_parts() -> None:
 
 
 def test_large_values_are_truncated_with_notice() -> None:
-    [table] = parts_of(np.zeros((1000, 50)))
+    [table] = parts_of(np.zeros((1000, 50)).tolist())
     assert (len(table["rows"]), table["total"], table["columns"][-1]) == (200, 1000, "10 more columns")
     assert parts_of("x" * 20_005)[0]["text"].endswith("(5 more characters)")
 

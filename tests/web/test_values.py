@@ -272,6 +272,6 @@ def test_flow_of_flows_exposes_flow_results_through_every_interface(mesh: RealMe
 
 def test_a_failed_run_keeps_the_last_results_before_the_failure(mesh: RealMesh, tmp_path: Path) -> None:
     failed = mesh.cli("run", str(mesh.work / "halves.py"), "x=0", "size=100000", cwd=tmp_path)
-    assert (failed.returncode, "invert[0]  0.25" in failed.stdout) == (3, True), failed.stderr
+    assert (failed.returncode, "invert[0]  x=4    completed  0.25" in failed.stdout) == (3, True), failed.stderr
     [kept] = tmp_path.iterdir()
     assert pickle.loads(kept.read_bytes()) == {"invert[0]": 0.25, "dark": bytes(100_000)}

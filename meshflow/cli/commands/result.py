@@ -1,19 +1,26 @@
 """`meshflow result`: the result of a run, or of one of its tasks."""
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs, tasks
 from meshflow.cli.output import print_json
-from meshflow.cli.results import file_option, list_names, print_result, result_document, write_result
+from meshflow.cli.results import file_option, list_names, print_result, result_document, rows_document, write_result
 from meshflow.client.documents import document
+from meshflow.errors import MeshflowError
 from meshflow.jsonable import fields_of, labels
-from meshflow.views.references import LAST, NotFound
+from meshflow.views.references import LAST, Ambiguous, NotFound
+
+if TYPE_CHECKING:
+    from meshflow.session.runs.handle import RunHandle
+    from meshflow.views.rows import Row
+
+_MAX_NAMED = 3
 
 
 @command("result")
@@ -21,16 +28,20 @@ from meshflow.views.references import LAST, NotFound
 @click.argument("named", metavar="[TASK]", required=False, shell_complete=tasks)
 @file_option
 @click.option("-k", "--key", "keys", multiple=True, metavar="KEY", help="Only this entry of a dictionary or a list.")
+@click.option("--rows", "as_rows", is_flag=True, help="Each row of a map, with its input, state, and value or error.")
 @output_option
 @mesh_options
-def result(reference: str, named: str | None, output_file: Path | None, keys: tuple[str, ...], output: str) -> None:
+def result(
+    reference: str, named: str | None, output_file: Path | None, keys: tuple[str, ...], as_rows: bool, output: str
+) -> None:
     """Print the result of a run, or of one of its tasks, or write it to a file.
 
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). Without TASK, the command waits for
-    the end of the run, and prints what its last task returned.
+    the end of the run, and prints what its last task returned. Of a map that is not complete, it gives all rows, and
+    then fails, unless --rows has asked for them.
     """
-    from meshflow.models.task_data import MultiTaskData
-    from meshflow.session.runs.return_values import load_result, user_data
+    from meshflow.session.runs.results import RunFailed
+    from meshflow.session.runs.return_values import load_result, load_rows, user_data
     from meshflow.sources.import_guard import redirect_output
 
     name, _, task = reference.partition("/")
@@ -40,22 +51,86 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
         if not task and not run.state.is_final:
             client.mesh.check_versions()  # Without a node, it would never end.
             hint(f"waiting for the end of run {run.id}")
-        with redirect_output():  # Modules of users may print when they are imported.
-            value = load_result(run, task)
+        try:
+            with redirect_output():  # Modules of users may print when they are imported.
+                value = load_rows(run, task) if as_rows else load_result(run, task)
+        except (RunFailed, NotFound) as failure:
+            if not as_rows:
+                _show_what_is_there(run, task, failure, keys, output_file, output)
+            raise
+    if as_rows:
+        _show_rows(value, keys, output_file, output)
+        return
     for key in keys:
         value = _entry(user_data(value), key)
-    if output_file is not None:
-        write_result(value, output_file)
-        if output == "json":
-            print_json(document("file", str(output_file), size_bytes=output_file.stat().st_size))
+    _show(value, run.id, task, output_file, output)
+
+
+def _show(value: Any, run: str, task: str, path: Path | None, output: str) -> None:
+    from meshflow.models.task_data import MultiTaskData
+    from meshflow.session.runs.return_values import user_data
+
+    if path is not None:
+        _write(value, path, output)
     elif output == "json":
-        print_json(result_document(run.id, task, value))
+        print_json(result_document(run, task, value))
     elif isinstance(value, MultiTaskData) and not user_data(value):
         hint("the task has passed on no data")
     elif isinstance(value, bytes) and not sys.stdout.isatty():
         click.echo(value, nl=False)
-    elif not print_result(user_data(value)):
-        hint("this is not all of it; to get it whole, add -O FILE (.csv, .npy, .pkl, ...)")
+    else:
+        _print(user_data(value))
+
+
+def _write(value: Any, path: Path, output: str) -> None:
+    write_result(value, path)
+    if output == "json":
+        print_json(document("file", str(path), size_bytes=path.stat().st_size))
+
+
+def _print(value: Any) -> None:
+    if not print_result(value):
+        hint("this is not all of it; to get it whole, add -O FILE (.csv, .npy, .pkl, ...), or `| less`")
+
+
+def _show_what_is_there(
+    run: "RunHandle", task: str, failure: MeshflowError, keys: Sequence[str], path: Path | None, output: str
+) -> None:
+    """Show the rows of a map that has no whole result. Of another task, let the failure name the maps of the run."""
+    from meshflow.session.runs.return_values import load_rows
+    from meshflow.session.runs.rows import maps_of
+    from meshflow.sources.import_guard import redirect_output
+
+    try:
+        with redirect_output():
+            rows = load_rows(run, task)
+    except (NotFound, Ambiguous):
+        if not failure.hint and (names := [*dict.fromkeys(each.name for _, each in maps_of(run.view()))]):
+            failure.hint = f"for the rows of a map: meshflow result {run.id} TASK, with {list_names(names)}"
+        return
+    if keys:  # They name entries of the list, and not of the values.
+        failure.hint = "--rows gives each row with its state; --key then chooses from each value"
+    else:
+        _show_rows(rows, (), path, output)
+        failure.hint = "these are the rows as they are; with --rows, this is no error"
+
+
+def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output: str) -> None:
+    from meshflow.session.runs.exports import format_of
+    from meshflow.session.runs.rows import in_format
+    from meshflow.views.rows import for_people, tally
+
+    for key in keys:
+        rows = [row if row.value is None else row._replace(value=_entry(row.value, key)) for row in rows]
+    if path is not None:
+        _write(in_format(rows, format_of(path)), path, output)
+    elif output == "json":
+        print_json(rows_document(rows))
+    elif rows:
+        _print(for_people(rows))
+    if output == "text":
+        failed = [f"{row.task} {row.input}".strip() for row in rows if row.state == "failed"]
+        hint(tally(rows) + (f"; failed: {list_names(failed, _MAX_NAMED)}" if failed else ""))
 
 
 def _entry(value: Any, key: str) -> Any:

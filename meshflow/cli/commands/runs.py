@@ -54,7 +54,7 @@ def runs(
     limit: int,
     output: str,
 ) -> None:
-    """List runs, newest first: those of a WORKFLOW, with these arguments, or that have made or read a file.
+    """List runs, newest first: those of a WORKFLOW, with these arguments or rows, or that have used a file.
 
     A VALUE and a FILE may contain *, and may be the end of a path.
     """
@@ -96,7 +96,7 @@ def runs(
         hint(f"these are the newest {limit}; for all: --limit 0")
     if search.undecided:
         count, newest = len(search.undecided), search.undecided[0]
-        hint(f"note: in {count} more runs, such as {newest}, the argument is large and was not kept; they may fit")
+        hint(f"note: in {count} more runs, such as {newest}, the value is large and was not kept; they may fit")
 
 
 def _wall_time(flag: str, text: str | None, form: str) -> float | None:
@@ -131,4 +131,4 @@ def _no_match_message(search: "RunSearch", arguments: dict[str, str]) -> str:
     if unknown is None or not search.names:
         return "no run fits"
     close = difflib.get_close_matches(unknown, search.names, 1)
-    return f"no run has an argument {unknown!r}" + (f"; did you mean {close[0]!r}?" if close else "")
+    return f"no run has an argument {unknown!r}, or rows with it" + (f"; did you mean {close[0]!r}?" if close else "")

@@ -335,19 +335,19 @@ def image_bytes(value: Any) -> bytes:
     for method in ("_repr_png_", "_repr_jpeg_", "_repr_svg_"):
         if callable(draw := getattr(value, method, None)) and (found := draw()):
             return image_bytes(found[0] if isinstance(found, tuple) else found)
-    if (figure := _figure(value)) is not None:
+    if (figure := figure_of(value)) is not None:
         figure.savefig(file := io.BytesIO(), format="png")
         return file.getvalue()
     return b""
 
 
-def _figure(value: Any) -> Any:
+def figure_of(value: Any) -> Any:
     """The figure itself, or that of axes."""
     return next((each for each in (value, getattr(value, "figure", None)) if hasattr(type(each), "savefig")), None)
 
 
 def _write_image(form: str, value: Any, file: BinaryIO) -> None:
-    if (figure := _figure(value)) is not None:
+    if (figure := figure_of(value)) is not None:
         figure.savefig(file, format=form)
         return
     if library_of(value) == "numpy" and value.dtype.name in ("uint8", "uint16") and value.ndim > 1:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import RunFile
     from meshflow.session.runs.session import Session
+    from meshflow.views.rows import Row
 
 _LOG = logging.getLogger(__name__)
 
@@ -353,6 +354,22 @@ class RunHandle:
         while found:  # Each pickle is released as soon as its value exists.
             append_instance_result(items, load_data(found.pop()))
         return value_of(items)
+
+    def rows(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> "list[Row]":
+        """Each row of a mapped task with its `task`, `input`, `state`, `value` and `error`, also if some have failed or
+        not ended. The arguments are those of `result`, and it waits as that does.
+
+        Raises:
+            WaitTimeout: the time is over; the run continues.
+            NotFound: there is no such mapped task, or it has no rows yet.
+            Ambiguous: several dag runs have one.
+        """
+        from meshflow.session.runs.rows import find_map, read_rows
+
+        if task is None or timeout is not None:
+            self.wait(timeout)
+        view = self.view()
+        return read_rows(self._client, view, *find_map(view, task, dag))
 
     def _small_result(self) -> bytes | None:
         """The pickled result of a completed run with one small dag that this program has submitted, if it is in the

@@ -1,6 +1,6 @@
 """Reads the ends of tasks from the logs of many runs with few requests, and selects the output of tasks."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from meshflow.ids import RunId
@@ -17,8 +17,15 @@ _BATCH_COUNT = 64
 _BATCH_BYTES = 8 * 1024 * 1024
 
 
-def task_ends(client: "Session", dag_runs: Iterable[RunId]) -> Iterator[tuple[RunId, TaskEnded | PackEnded]]:
-    """The ends of all attempts in these dag runs. Those of one dag run are in their order.
+def task_ends(
+    client: "Session",
+    dag_runs: Iterable[RunId],
+    *,
+    with_values: bool = True,
+    is_enough: Callable[[RunId], bool] = lambda _: False,
+) -> Iterator[tuple[RunId, TaskEnded | PackEnded]]:
+    """The ends of all attempts in these dag runs. Those of one dag run are in their order. `with_values` is that of
+    `ReadLog`. A log is read no further once `is_enough` says so.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
@@ -27,13 +34,13 @@ def task_ends(client: "Session", dag_runs: Iterable[RunId]) -> Iterator[tuple[Ru
     while unread:
         batch_of_runs, unread[-_BATCH_COUNT:] = unread[-_BATCH_COUNT:], []
         answers = client.mesh.perform(
-            [ReadLog(run, since, _BATCH_BYTES // len(batch_of_runs)) for run, since in batch_of_runs]
+            [ReadLog(run, since, _BATCH_BYTES // len(batch_of_runs), with_values) for run, since in batch_of_runs]
         )
         for (run, _), batches in zip(batch_of_runs, answers, strict=True):
             assert isinstance(batches, tuple)
             entries = [entry for batch in batches for entry in batch.entries]
             yield from ((run, entry) for entry in entries if isinstance(entry, TaskEnded | PackEnded))
-            if batches and not (entries and isinstance(entries[-1], RunEnded)):
+            if batches and not (entries and isinstance(entries[-1], RunEnded)) and not is_enough(run):
                 unread.append((run, batches[-1].seq + 1))
 
 

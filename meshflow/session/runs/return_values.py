@@ -18,6 +18,7 @@ from meshflow.session.runs.exports import format_of
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
 from meshflow.views.references import NotFound
+from meshflow.views.rows import Row
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs, outputs_of, without_files
@@ -52,6 +53,18 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
 
 
+def load_rows(run: RunHandle, task: str = "") -> list[Row]:
+    """The rows of the mapped task that `load_result` would read.
+
+    Raises:
+        MeshflowError: as `RunHandle.rows`.
+    """
+    if run.record.has_parts:
+        return load_rows(*_in_flow(run, task, is_open=True))
+    dag, name = split_task(task)
+    return run.rows(name or None, dag)
+
+
 def _run_result(run: RunHandle) -> Any:
     run.wait()
     if (view := run.view()).state is not State.COMPLETED:
@@ -60,18 +73,24 @@ def _run_result(run: RunHandle) -> Any:
 
 
 def _flow_result(run: RunHandle, path: str) -> Any:
+    flow, task = _in_flow(run, path, is_open=False)
+    return load_result(flow, task) if task else _run_result(flow)
+
+
+def _in_flow(run: RunHandle, path: str, *, is_open: bool) -> tuple[RunHandle, str]:
+    """The run of the flow in `FLOW[/TASK]`, and the task. `is_open`: a flow alone need not have completed."""
     for dag in run.view().dags.values():
         name = path.removeprefix(f"{dag.name}/")
         for task in sorted(dag.tasks, key=lambda each: -len(each.name)):  # The name of a flow may have slashes.
             if name == task.name or name.startswith(f"{task.name}/"):
-                is_ready = name != task.name or task.state is State.COMPLETED
+                is_ready = is_open or name != task.name or task.state is State.COMPLETED
                 if not is_ready or (flow := _flow(run, dag, task)) is None:
                     why = task.reason.partition("\n")[0]
                     raise NotFound(
                         f"flow {task.name!r} of run {run.id} has no result: it is {task.state.value}"
                         + (why and f" ({why})")
                     )
-                return _run_result(flow) if name == task.name else load_result(flow, name[len(task.name) + 1 :])
+                return flow, name[len(task.name) + 1 :]
     raise NotFound(f"run {run.id} has no flow {path!r}; name FLOW or FLOW/TASK, see: meshflow status {run.id}")
 
 

@@ -348,7 +348,7 @@ function form(workflow) {
 // --- a run ---
 
 const ofTask = (run, dag, task) => here({}, `/runs/${run.id}/${part(dag)}/${part(task)}`);
-const madeBy = run => later(`runs/${run.id}/made`, `${run.counts.done} ${run.state}`);
+const madeBy = run => later(`runs/${run.id}/made`, `${run.counts.done} ${run.dags.map(dag => dag.states.failed)} ${run.state}`);
 const unread = made => made.results.unread ? soft(`${counted(made.results.unread, "more task")} not read here.`, kept ? "" : " Choose a task to see what it has made.") : null;
 const PAGE = 200;
 
@@ -358,13 +358,16 @@ const views = {
     const graphs = await ask(`runs/${run.id}/graph`), path = `runs/${run.id}/slots`;
     const times = run.counts.total > 20000 ? later(path, `${run.counts.done} ${run.ended_at || Math.round(now() / 5000)}`) : await ask(path);
     let boxes = 0;
-    const use = (title, items) => table([title, "Attempts.number", "Time.number", "Longest.number", "CPU.number", "Memory.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)), td("number", took(each.cpu_s)), td("number", each.peak_bytes ? size(each.peak_bytes) : ""))));
+    const cpus = each => each.used_cpus === null ? each.asked_cpus > 1 ? `? of ${each.asked_cpus}` : "" : `${each.used_cpus.toFixed(1)} of ${each.asked_cpus}`;
+    const memory = each => [each.peak_bytes ? size(each.peak_bytes) : each.asked_bytes && "?", each.asked_bytes && size(each.asked_bytes)].filter(Boolean).join(" of ");
+    const use = (title, items, isAsked) => table([title, "Attempts.number", "Time.number", "Longest.number", "CPU time.number", ...isAsked ? ["CPUs used.number"] : [], "Memory used.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)), td("number", took(each.cpu_s)),
+      isAsked ? [td("number", cpus(each)), td("number", memory(each))] : td("number", each.peak_bytes ? size(each.peak_bytes) : ""))));
     return [
       h("div", {}, graphs.items.map((graph, place) => {
         boxes += Math.max(graph.boxes.length, 10);
         return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
       })),
-      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started.")),
+      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task, true), use("Node", slots.by_node)), soft("The most that one attempt has used, of what it has asked for. Short attempts are not measured.")] : soft("No task has started.")),
     ];
   },
 
@@ -385,7 +388,7 @@ const views = {
   },
 
   results: run => whenRead(madeBy(run), made => [
-    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloads(each.downloads)), each.parts.map(drawPart))),
+    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloads(each.downloads)), drawResult(run, each))),
     made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
 
   files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
@@ -426,24 +429,32 @@ function drawGraph(run, graph, chosen) {
   const boxes = graph.boxes.map(box => {
     let left = 0;
     const parts = Object.entries(box.states).sort().map(([word, count]) => { const wide = (BOX.width - 16) * count / box.count, rect = s("rect", { class: `s-${word}`, x: 8 + left, y: BOX.height - 8, width: Math.max(wide, 2), height: 4 }); left += wide; return rect; });
-    const word = box.state;
+    const word = box.state, isOpen = ["running", "queued", "waiting"].includes(word), done = (box.states.completed || 0) + (box.states.skipped || 0);
     const text = Object.entries(box.states).map(([each, count]) => box.count > 1 ? `${count} ${each}` : each).join(", ");
     const name = box.count > 1 && box.name.replace(/[\W_\d]+$/, "") || box.name;
     const address = box.count === 1 ? ofTask(run, graph.name, box.tasks[0]) : here({ show: "tasks", q: `${graph.name}/${name}`, state: "", offset: "" });
     return s("a", { class: "box", href: `#${address}`, transform: `translate(${x(box)} ${y(box)})`, "aria-current": chosen?.dag === graph.name && box.tasks.includes(chosen.task), "aria-label": `${name}: ${text}` },
       s("title", {}, `${name}: ${text}`), s("rect", { class: `back ${word}`, width: BOX.width, height: BOX.height, rx: 6 }), s("text", { x: 8, y: 16 }, name.length > 17 ? `${name.slice(0, 16)}…` : name),
-      s("text", { class: `count ${word}`, x: 8, y: 31 }, box.count === 1 ? word : box.states[word] === box.count ? `${box.count} ${word}` : `${box.states[word]}/${box.count} ${word}`), parts);
+      s("text", { class: `count ${word}`, x: 8, y: 31 }, box.count === 1 ? word : box.states[word] === box.count ? `${box.count} ${word}` : isOpen ? `${done}/${box.count} done` : `${box.states[word]}/${box.count} ${word}`), parts);
   });
   return h("div", { class: "drawing" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: width < 1050 ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
 }
+
+const KINDS = 8;
 
 function drawTimeline(run, slots) {
   const all = slots.items.flatMap(slot => slot.bars), height = slots.items.length * 20;
   const start = Math.min(...all.map(each => Date.parse(each.start))), whole = Math.max(...all.map(each => Date.parse(each.end)), start + 1) - start;
   const share = (from, to) => `${(100 * (to - from) / whole).toFixed(3)}%`;
+  // The kinds of task with the most time have colours, in the order of their first starts, which stays while a run goes on.
+  const longest = slots.by_task.slice(0, KINDS).map(each => each.id);
+  const kinds = [...new Set(all.toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start)).map(each => each.stem))].filter(name => longest.includes(name));
+  const paint = bar => ["succeeded", "running"].includes(bar.state) ? `kind-${kinds.indexOf(bar.stem) + 1}${bar.state === "running" ? " open" : ""}` : `s-${bar.state}`;
+  const keys = new Map([...kinds.map((name, place) => [`kind-${place + 1}`, name]), ...all.map(bar => bar.state === "running" ? ["kind-0 open", "pale: running"] : [paint(bar), bar.state === "succeeded" ? kinds.includes(bar.stem) ? bar.stem : "others" : bar.state])]);
+  const legend = h("ul", { class: "legend", "aria-label": "Colours of the timeline" }, [...keys].map(([own, name]) => h("li", {}, s("svg", { width: 12, height: 12 }, s("rect", { class: own, width: 12, height: 12, rx: 2 })), name)));
   const bars = slots.items.map((slot, place) => s("g", {}, slot.bars.map(bar => {
     const from = Date.parse(bar.start), name = bar.count > 1 ? `${bar.count} attempts, from ${bar.task} on` : `${titled(bar.task, bar.label)}${bar.attempt > 1 ? ` (attempt ${bar.attempt})` : ""}`;
-    return s("rect", { class: `span s-${bar.state}${bar.is_critical ? " critical" : ""}`, x: share(start, from), y: place * 20 + 2, width: share(from, Math.max(Date.parse(bar.end), from + whole / 400)), height: 16, rx: 2, onclick: () => go(ofTask(run, bar.dag, bar.task)) },
+    return s("rect", { class: `span ${paint(bar)}${bar.is_critical ? " critical" : ""}`, x: share(start, from), y: place * 20 + 2, width: share(from, Math.max(Date.parse(bar.end), from + whole / 400)), height: 16, rx: 2, onclick: () => go(ofTask(run, bar.dag, bar.task)) },
       s("title", {}, `${name}: ${bar.state}, ${lasted(bar.start, bar.end)} on ${bar.node}`));
   })));
   const decisive = [...new Map(slots.critical.map(each => [`${each.dag}/${each.task}`, each])).values()];
@@ -451,17 +462,23 @@ function drawTimeline(run, slots) {
     h("div", { class: "drawing timeline" }, h("div", {}, slots.items.map((slot, place) => h("div", {}, slots.items[place - 1]?.node === slot.node ? "\u00a0" : slot.node))),
       s("svg", { width: "100%", height: height + 20, role: "img", "aria-label": "Timeline; the view Tasks has the same as a table" },
         [0, 1, 2, 3, 4].map(step => [s("line", { x1: `${step * 25}%`, x2: `${step * 25}%`, y2: height + 4 }), s("text", { class: "count soft", x: `${step * 25}%`, y: height + 16, "text-anchor": step ? step < 4 ? "middle" : "end" : "start" }, step ? took(whole * step / 4000) : "0")]), bars)),
+    legend,
     soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? [all.some(each => each.count > 1) ? "Critical path: " : "Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task), labelled(each.label)]), decisive.length > 12 ? " …" : ""] : ""),
   ];
 }
 
+// In the table of a map, each row leads to its task.
+const drawResult = (run, result) => result.parts.map(each => drawPart({ ...each, addresses: each.tasks?.map(task => ofTask(run, result.dag, task)) }));
+
 function drawPart(each) {
-  const content = each.form === "picture" ? h("img", { src: each.url, alt: each.name || "A picture that the task has made" })
+  const cell = (text, column, place) => !each.addresses ? text : column === 0 ? link(each.addresses[place], text) : column === 2 ? state(text) : text;
+  const content = each.form === "picture" ? h("img", { src: each.url, class: each.caption && "frame", alt: each.name || "A picture that the task has made" })
+    : each.form === "note" ? soft(each.text)
     : each.form !== "table" ? h("pre", { class: { code: "lines", problem: "problem" }[each.form] }, each.text)
-    : [h("div", { class: "values", tabindex: 0 }, each.columns.length ? h("table", {}, h("thead", {}, h("tr", {}, each.columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, each.rows.map(cells => h("tr", {}, cells.map(cell => h("td", {}, cell)))))) : fields(each.rows)),
-      each.total > each.rows.length ? soft(`the first ${each.rows.length} of ${counted(each.total, "row")}`) : null];
+    : [h("div", { class: "values", tabindex: 0 }, each.columns.length ? h("table", {}, h("thead", {}, h("tr", {}, each.columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, each.rows.map((cells, place) => h("tr", {}, cells.map((text, column) => h("td", {}, cell(text, column, place))))))) : fields(each.rows)),
+      each.total > each.rows.length ? soft(`${each.tasks ? "" : "the first "}${each.rows.length} of ${counted(each.total, "row")}`) : null];
   const format = each.url?.match(/^data:image\/(\w+)/)?.[1], links = downloads(each.downloads?.length || !format ? each.downloads : [{ format, name: `${each.name || "picture"}.${format}`, url: each.url }]);
-  return h("figure", {}, each.name || links ? h("figcaption", {}, each.name, links) : null, content);
+  return h("figure", {}, each.name || links ? h("figcaption", {}, each.name, links) : null, content, each.caption ? soft(each.caption) : null);
 }
 
 const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, h("span", { class: "soft" }, ` ${size(file.size_bytes)}, by ${file.task}`), downloads(file.downloads)),
@@ -508,14 +525,14 @@ const notebookSheet = made => made?.notebooks?.items.length ? sheet("Notebook", 
 
 async function taskPanel(run, { dag, task }) {
   const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/task?task=${name}`), ask(`runs/${run.id}/logs?task=${name}`)]);
-  const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state}`);
+  const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state} ${found.has_rows && run.counts.done}`);
   return [
     h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`))),
     found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [h("p", {}, each.text), each.stack ? traced(each.stack) : null])) : null,
     found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? traced(each.reason) : null))) : null,
     ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     output(run, lines, `${dag}/${task}`),
-    ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloads(each.downloads), each.parts.map(drawPart)]), drawNotebooks(made.notebooks), drawFiles(made.files),
+    found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloads(each.downloads), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
       made.results.items.length || made.files.total || made.notebooks.items.length ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")])) : null,
   ];
 }

@@ -1,0 +1,243 @@
+"""The rows of maps in each view of a real mesh: commands, programs, the page, its downloads and the report."""
+
+import base64
+import csv
+import io
+import json
+import pickle
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from meshflow.client.client import PageClient
+from meshflow.client.run_search import RunSearch
+from meshflow.session.runs.handle import RunHandle
+from meshflow.views.references import NotFound
+from meshflow.views.rows import Row
+from meshflow.web import queries
+from meshflow.web.artifacts import list_artifacts
+from tests.patience import PATIENCE_S
+from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually
+from tests.web.test_values import fetch
+
+pytestmark = pytest.mark.system
+
+FITS = """
+import os, time
+from pathlib import Path
+from meshflow import task, workflow
+
+FOLDER = Path(os.environ.get("MESHFLOW_TEST_FOLDER", "/"))
+
+class Counted(float):
+    def __reduce__(self):
+        return noted, (float(self),)
+
+def noted(value):
+    with open(FOLDER / "unpickled", "a") as file:
+        file.write("x")
+    return value
+
+@task
+def read(sample):
+    return sample
+
+@task(cpus=2, memory="1GB")
+def fit(sample, bad, gate):
+    if sample == bad:
+        raise RuntimeError("no convergence")
+    while sample == gate and not (FOLDER / gate).exists():
+        time.sleep(0.02)
+    return {"centre": Counted(28.5), "state": "fine"}
+
+@workflow
+def fits(bad: str = "", gate: str = ""):
+    return fit.map(read.map(["S40", "S41", "S42"]), bad=bad, gate=gate)
+"""
+
+BOTH = """
+import numpy as np
+from meshflow import task, workflow
+
+@task
+def expose():
+    return np.eye(20)
+
+@task
+def peak(energy):
+    return {"height": 2 * energy}
+
+@workflow
+def both():
+    return {"frame": expose(), "peaks": peak.map([8.0, 9.5])}
+"""
+
+POOLS = """
+import os
+from meshflow import ShellTask, Volume, workflow
+
+clean = ShellTask("clean", "sleep $wait && test $sample != $bad && echo > $out", outputs={"out": "$bad/$sample"})
+pool = ShellTask("pool", "sleep $group && cat $out > $pooled", inputs=["$out"], outputs={"pooled": "$bad/$group.txt"})
+
+@workflow(volume=Volume("lab", os.environ.get("MESHFLOW_TEST_FOLDER", "/")))
+def pools(bad: str = "none"):
+    rows = [("A", 0, 0.5), ("B", 1, 0.2), ("C", 1, 0)]
+    return pool.map(clean.map([dict(sample=s, group=g, wait=w, bad=bad) for s, g, w in rows]).group("group", "bad"))
+"""
+
+ERROR = "RuntimeError: no convergence"
+GOOD = {"centre": 28.5, "state": "fine"}
+ROWS = [
+    Row("fit[0]", "sample=S40", "completed", GOOD),
+    Row("fit[1]", "sample=S41", "failed", None, ERROR),
+    Row("fit[2]", "sample=S42", "completed", GOOD),
+]
+LINES = [
+    ["task", "input", "state", "centre", "state (2)", "error"],
+    ["fit[0]", "sample=S40", "completed", "28.5", "fine", ""],
+    ["fit[1]", "sample=S41", "failed", "", "", ERROR],
+    ["fit[2]", "sample=S42", "completed", "28.5", "fine", ""],
+]
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
+    """One node, which serves the page."""
+    made = RealMesh(tmp_path_factory.mktemp("rows") / "mesh")
+    try:
+        for name, text in {"fits.py": FITS, "both.py": BOTH, "pools.py": POOLS}.items():
+            made.write(name, text)
+        made.start("lab1", DEFAULT_QUEUES, 4, "--web", "0", "--memory", "8GB")
+        made.await_ready()
+        yield made
+    finally:
+        made.close()
+        print(made.logs())
+
+
+@pytest.fixture(scope="module")
+def address(mesh: RealMesh) -> str:
+    """Of the page."""
+    return str(eventually(lambda: re.findall(r"http://\S+", mesh.log("lab1").read_text()), "the page is served")[0])
+
+
+def ended(mesh: RealMesh, script: str, **arguments: str) -> RunHandle:
+    run = mesh.client().submit(mesh.work / script, arguments, keep_going=True)
+    run.wait(PATIENCE_S)
+    return run
+
+
+@pytest.fixture(scope="module")
+def failed(mesh: RealMesh) -> RunHandle:
+    """A map of a map, whose second row has failed."""
+    return ended(mesh, "fits.py", bad="S41")
+
+
+@pytest.fixture(autouse=True)
+def folder(mesh: RealMesh, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """That of the tasks, also for the values that this process unpickles."""
+    monkeypatch.setenv("MESHFLOW_TEST_FOLDER", mesh.environment["MESHFLOW_TEST_FOLDER"])
+    return Path(mesh.environment["MESHFLOW_TEST_FOLDER"])
+
+
+def test_a_program_gets_all_rows_and_no_partial_result(failed: RunHandle, address: str) -> None:
+    assert failed.rows() == failed.rows("fit") == PageClient(address).run(failed.id).rows("fit") == ROWS
+    with pytest.raises(RuntimeError, match="no convergence"):
+        failed.result("fit")
+    with pytest.raises(NotFound, match="these have rows: read, fit"):
+        failed.rows("other")
+
+
+def test_result_writes_the_rows_of_a_failed_map_and_fails_unless_asked(mesh: RealMesh, failed: RunHandle) -> None:
+    written = mesh.cli("result", failed.id, "fit", "-O", "fits.csv")
+    assert (written.returncode, "3 rows: 2 completed, 1 failed" in written.stderr) == (4, True), written.stderr
+    assert [*csv.reader(io.StringIO((mesh.work / "fits.csv").read_text()))] == LINES
+    asked = mesh.cli("result", failed.id, "--rows", "--key", "centre", "-o", "json")
+    assert (asked.returncode, [each["value"] for each in json.loads(asked.stdout)["items"]]) == (0, [28.5, None, 28.5])
+
+
+def test_a_running_map_has_the_rows_so_far(mesh: RealMesh, folder: Path) -> None:
+    run = mesh.submit(mesh.work / "fits.py", {"gate": "S42"})
+    eventually(lambda: run.view().counts.done == 5, "two fits have ended")
+    assert [(row.value, row.state == "completed") for row in run.rows("fit")] == [*[(GOOD, True)] * 2, (None, False)]
+    table = list_artifacts(mesh.client(), run.view())["results"]["items"][0]["parts"][0]
+    assert table["caption"].startswith("3 rows: 2 completed, 1 ")
+    (folder / "S42").touch()
+    assert run.result(timeout=PATIENCE_S) == [GOOD] * 3
+
+
+def test_the_page_and_the_report_have_the_rows(mesh: RealMesh, failed: RunHandle, address: str) -> None:
+    shown = json.loads(fetch(f"{address}api/v1/runs/{failed.id}/made")[2])["results"]["items"][0]
+    [table] = shown["parts"]
+    assert [table["columns"], *table["rows"]] == LINES
+    content = fetch(address + table["downloads"][0]["url"])[2]
+    assert [*csv.reader(io.StringIO(content.decode()))] == LINES
+    assert [Row(**each) for each in pickle.loads(fetch(address + shown["downloads"][1]["url"])[2])] == ROWS
+    [kept] = list_artifacts(mesh.client(), failed.view(), is_offline=True)["results"]["items"][0]["parts"]
+    assert (kept["rows"], base64.b64decode(kept["downloads"][0]["url"].partition(",")[2])) == (table["rows"], content)
+
+
+def test_the_page_reads_values_again_only_after_a_change(failed: RunHandle, address: str, folder: Path) -> None:
+    url = f"{address}api/v1/runs/{failed.id}/made"
+    first, count = fetch(url)[2], (folder / "unpickled").stat().st_size
+    assert (fetch(url)[2], (folder / "unpickled").stat().st_size) == (first, count)
+    failed.store.set("remark", "added later")
+    assert b"added later" in fetch(url)[2]
+
+
+def test_what_a_workflow_returns_in_a_dictionary_is_shown_once(mesh: RealMesh) -> None:
+    results = list_artifacts(mesh.client(), ended(mesh, "both.py").view())["results"]["items"]
+    parts = [part for each in results for part in each["parts"] if part["form"] != "note"]
+    assert [part["form"] for part in parts] == ["picture", "table"]
+    assert parts[1]["rows"][1] == ["peak[1]", "energy=9.5", "completed", "19.0"]
+    assert len(RunSearch(mesh.client(), {"energy": "8"}).first(None)) == 1
+
+
+@pytest.mark.parametrize(
+    ("wanted", "is_found"),
+    [
+        ({"sample": "S41"}, True),
+        ({"sample": "S4*", "bad": "S41"}, True),
+        ({"sample": "S4"}, False),
+        ({"sample": "S41", "bad": "S40"}, False),
+    ],
+)
+def test_runs_are_found_by_rows(mesh: RealMesh, failed: RunHandle, wanted: dict[str, str], is_found: bool) -> None:
+    assert (failed.id in [each.record.run for each in RunSearch(mesh.client(), wanted).first(None)]) is is_found
+
+
+def test_the_page_has_use_beside_request_and_the_path_of_one_row(mesh: RealMesh, failed: RunHandle) -> None:
+    context = queries.QueryContext(mesh.client())
+    slots = queries.slots(context, queries.QueryRequest({"run": failed.id}))
+    context.views.close()
+    asked = {each["id"]: (each["asked_cpus"], each["asked_bytes"]) for each in slots["by_task"]}
+    assert asked == {"read": (1, None), "fit": (2, 2**30)}
+    assert {bar["stem"] for slot in slots["items"] for bar in slot["bars"]} == {"read", "fit"}
+    assert len({each["label"] for each in slots["critical"]}) == 1
+
+
+def test_steps_behind_a_group_have_rows_and_links(mesh: RealMesh) -> None:
+    run = ended(mesh, "pools.py", bad="A")
+    blocked, good = run.rows()
+    assert (blocked.input, blocked.value, "clean[0]" in blocked.error) == ("group=0", None, True)
+    assert (good.input, good.value["pooled"]) == ("group=1", "A/1.txt")
+    links = next(task.links for task in run.view().tasks if task.name == "group")
+    assert links == {"clean": ((0,), (1, 2))}
+
+
+def test_a_failed_run_prints_its_rows_and_then_its_error(mesh: RealMesh, tmp_path: Path) -> None:
+    script = str(mesh.work / "fits.py")
+    run = mesh.cli("run", script, "bad=S41", "--keep-going", "--slots", "2", "--memory", "8GB", cwd=tmp_path)
+    assert re.search(rf"fit\[1\] +sample=S41 +failed +{ERROR}", run.stdout), run.stderr
+    *_, faulty, error, end = run.stderr.splitlines()
+    assert ("raise RuntimeError" in faulty, error, end.startswith("fits failed")) == (True, ERROR, True)
+
+
+def test_arrays_of_rows_have_their_states(mesh: RealMesh, failed: RunHandle) -> None:
+    assert mesh.cli("result", failed.id, "--rows", "-O", "fits.npy").returncode == 0
+    array = np.load(mesh.work / "fits.npy")
+    np.testing.assert_array_equal(array["centre"], [28.5, np.nan, 28.5])
+    assert array["state"].tolist() == [row.state for row in ROWS]
