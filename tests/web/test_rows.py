@@ -236,6 +236,13 @@ def test_a_failed_run_prints_its_rows_and_then_its_error(mesh: RealMesh, tmp_pat
     assert ("raise RuntimeError" in faulty, error, end.startswith("fits failed")) == (True, ERROR, True)
 
 
+def test_a_followed_run_repeats_an_error_that_has_scrolled_away(mesh: RealMesh) -> None:
+    text = "from meshflow import task, workflow\n@task\ndef invert(x): return 1 / x\n"
+    script = mesh.write("long.py", text + "@workflow\ndef long(): invert.map(range(60))\n")
+    lines = mesh.cli("submit", str(script), "--keep-going", "--follow").stderr.splitlines()
+    assert any("def invert(x)" in line for line in lines[-8:]), lines
+
+
 def test_arrays_of_rows_have_their_states(mesh: RealMesh, failed: RunHandle) -> None:
     assert mesh.cli("result", failed.id, "--rows", "-O", "fits.npy").returncode == 0
     array = np.load(mesh.work / "fits.npy")
