@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
+from meshflow.system.platforms import IS_LINUX, NeedsLinux
 from meshflow.version import __version__
 
 if TYPE_CHECKING:
@@ -77,6 +78,9 @@ COMMANDS = {
     "monitor": Entry("lightflow:monitor", "Lightflow's spelling of events --follow.", ""),
 }
 
+LINUX_ONLY = ("run", "demo", "node", "up", "down", "debug", "key", "store", "environments", "deploy", "doctor", "chaos")
+"""The commands that start nodes or tasks, or work with the files of a host."""
+
 
 class Commands(click.Group):
     """The group of all commands, imported one by one."""
@@ -108,6 +112,8 @@ class Commands(click.Group):
         entry = COMMANDS.get(cmd_name)
         if entry is None:
             return _plugin(cmd_name)
+        if cmd_name in LINUX_ONLY and not IS_LINUX:
+            return _refusal(cmd_name)
         module, _, attribute = entry.place.partition(":")
         command: click.Command = getattr(import_module(f"meshflow.cli.commands.{module}"), attribute)
         return command
@@ -130,6 +136,16 @@ class Commands(click.Group):
         for section in (START, WORK, SEE, SETUP):
             with formatter.section(section):
                 formatter.write_dl([(name, entry.help) for name, entry in COMMANDS.items() if entry.section == section])
+
+
+def _refusal(name: str) -> click.Command:
+    from meshflow.cli.base import Command
+
+    def refuse() -> None:
+        raise NeedsLinux(f"`meshflow {name}`")
+
+    anything = {**CONTEXT_SETTINGS, "ignore_unknown_options": True, "allow_extra_args": True}
+    return Command(name, anything, refuse, help=f"{COMMANDS[name].help} This needs Linux.")
 
 
 def _plugin(name: str) -> click.Command | None:

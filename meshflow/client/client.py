@@ -28,6 +28,7 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.runs.handle import RetryOptions, RunHandle
 from meshflow.session.runs.session import Session, given_config
+from meshflow.system.platforms import require_linux
 from meshflow.views.references import LAST
 
 __all__ = ["Client", "PageClient", "given_config"]
@@ -383,6 +384,7 @@ class Client(Session):
         return PlannedRetry(self, run if isinstance(run, RunRecord) else self.load(run.id), arguments, **options)
 
     def _debug(self, run: RunHandle, task: str | None, **options: bool) -> Any:
+        require_linux("debugging a task")
         from meshflow.client.debugging.replay import debug_task
 
         return debug_task(run, task, **options)

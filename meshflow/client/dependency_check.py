@@ -13,9 +13,13 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import Element
+from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
+from meshflow.protocol.requests import RemoveRun
+from meshflow.tasks.calls_task import calls_dag
 from meshflow.tasks.mapping import row_identity
+from meshflow.views.references import WaitTimeout
 from meshflow.volumes.output_files import entries_of
 from meshflow.volumes.recorded_files import Volumes
 
@@ -25,6 +29,11 @@ if TYPE_CHECKING:
 _WAIT_S = 10.0
 """The maximum time, in seconds, until a node begins to look at files."""
 _VERSIONS_WAIT_S = 3.0
+
+_RUN_NAME = "retry-check"
+_UNSEEN = "?no node with a free slot in the queue 'task' has answered"
+
+_Look = Callable[[list[Dependency]], dict[Dependency, str]]
 
 _log = logging.getLogger(__name__)
 
@@ -51,7 +60,7 @@ class Inspector:
     def differences(self, records: Sequence[Record]) -> dict[Dependency, str]:
         """The dependencies that have changed, each with its current state."""
         is_for_nodes: dict[Dependency, bool] = {}
-        host = os.uname().nodename
+        host = None if self._client.connections.first._is_over_ssh else os.uname().nodename
         for record in records:
             for each in record.dependencies:
                 if each not in is_for_nodes:
@@ -74,7 +83,8 @@ class Inspector:
         with self._import_context() if modules else nullcontext():
             found |= differences(modules, view)
         remote = [each for each, is_remote in is_for_nodes.items() if is_remote]
-        return found | _ask_node(self._client, differences_of_files, remote, _WAIT_S)
+        on_node = _ask_node(self._client, differences_of_files, remote, _WAIT_S)
+        return found | (dict.fromkeys(remote, _UNSEEN) if on_node is None else on_node)
 
     def _file_state(self, file: Dependency) -> str:
         if self._code is None and not file.name.startswith("/"):
@@ -84,9 +94,11 @@ class Inspector:
     def other_versions(self, used: Sequence[Dependency]) -> dict[Dependency, str]:
         """As `Versions.differences`. A task may run with the packages of this process, so a node is asked only for
         others, and for programs."""
+        if self._client.connections.first._is_over_ssh:
+            return _ask_node(self._client, other_versions_here, [*used], _VERSIONS_WAIT_S) or {}
         versions = Versions()
         doubtful = [each for each in used if each.detail or versions.of([each.name]) != [each]]
-        on_node = _ask_node(self._client, other_versions_here, doubtful, _VERSIONS_WAIT_S)
+        on_node = _ask_node(self._client, other_versions_here, doubtful, _VERSIONS_WAIT_S) or {}
         return on_node | versions.differences(each for each in on_node if not each.detail)
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[str]:
@@ -95,12 +107,13 @@ class Inspector:
             return [_row_digest(*each) for each in rows]
 
 
-def _ask_node(
-    client: "Client", look: Callable[[list[Dependency]], dict[Dependency, str]], wanted: list[Dependency], wait_s: float
-) -> dict[Dependency, str]:
-    """Nodes have access to the volumes, and have the programs. If no node has time, this process looks."""
+def _ask_node(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
+    """Nodes have access to the volumes, and have the programs. If no node has time, this process looks. None: it is a
+    client over ssh, which has other files."""
     if not wanted:
         return {}
+    if client.connections.first._is_over_ssh:
+        return _ask_in_run(client, look, wanted, wait_s)
     future = client.calling.submit(look, wanted)
     try:
         with suppress(TimeoutError):
@@ -111,6 +124,25 @@ def _ask_node(
         _log.debug("no node looks at the files: %r", problem)
     client.cancel(future)
     return look(wanted)
+
+
+def _ask_in_run(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
+    """A client over ssh makes no plain calls. The run is removed afterwards, so that it is not the user's last one."""
+    run = client.submit_packed(pack_dag(_RUN_NAME, calls_dag(look, [(wanted,)])))
+    try:
+        with suppress(WaitTimeout):
+            run.wait(wait_s)
+        if any(task.attempt for dag in run.view().dags.values() for task in dag.tasks):
+            found: dict[Dependency, str] = run.results()[0]
+            return found
+    except Exception as problem:  # The node may lack anything.
+        _log.debug("no node looks at the files: %r", problem)
+    finally:
+        if run.cancel():
+            with suppress(WaitTimeout):
+                run.wait(wait_s)
+        client.ask(RemoveRun(run.id))
+    return None
 
 
 def other_versions_here(wanted: Sequence[Dependency]) -> dict[Dependency, str]:

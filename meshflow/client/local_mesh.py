@@ -6,15 +6,18 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from meshflow.client.client import Client, given_config
-from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.config.amounts import count, memory_bytes, named_amounts, read
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.session import find_shared_client, shared_clients
+from meshflow.system.platforms import require_linux
+
+if TYPE_CHECKING:
+    from meshflow.client.private_mesh import NodePlan
 
 DEFAULT_QUEUES = ("workflow", "dag", "task")
 
@@ -46,6 +49,9 @@ def local(
     Raises:
         UsageError: an argument is not valid.
     """
+    require_linux("meshflow.local()")
+    from meshflow.client.private_mesh import NodePlan
+
     if slots is not None and not (isinstance(slots, int) and slots > 0):
         raise UsageError(f"slots must be a whole number above 0, or None for one for each core, not {slots!r}")
     if isinstance(queues, str) or not queues or not all(isinstance(name, str) and name for name in queues):
@@ -70,7 +76,7 @@ class LocalClient(Client):
         "or, where no block lasts, as in a notebook: client = meshflow.shared_client()"
     )
 
-    def __init__(self, config: Config, plan: NodePlan) -> None:
+    def __init__(self, config: Config, plan: "NodePlan") -> None:
         self.config = config
         self._plan = plan
         self._resources = ExitStack()
@@ -82,6 +88,8 @@ class LocalClient(Client):
         """Raises:
         NodeDidNotStart: the node ended at once, or was not ready in time; the text contains its output.
         """
+        from meshflow.client.private_mesh import PrivateMesh
+
         libraries = [os.path.abspath(folder) for folder in sys.path if os.path.isdir(folder or os.curdir)]
         vars(self).pop("_calls", None)  # Those of an earlier block are closed.
         with ExitStack() as resources:

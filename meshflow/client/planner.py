@@ -20,6 +20,7 @@ from meshflow.protocol.requests import CreateRun
 from meshflow.session.runs.part import Only, Part, Steps, restricted
 from meshflow.session.runs.session import given_config
 from meshflow.store.memory import MemoryStore
+from meshflow.system.platforms import require_linux
 from meshflow.tasks.asked_rows import values_of, wanted_values
 from meshflow.views.plan import PlannedTask, RunPlan
 from meshflow.views.plan import Prospect as Prospect
@@ -116,6 +117,7 @@ def completed_part(submission: Submission, part: Part, warn: Callable[..., None]
 
 @contextmanager
 def _planners(submission: Submission, mode: Mode) -> Iterator[Iterator[DagPlanner]]:
+    require_linux("looking at the files of steps, for --dry-run, --adopt or --only,")
     store, spec = MemoryStore(), submission.spec
     record = RunRecord(run=RUN, name=spec.name, workflow=spec.name, queue=spec.queue, created_at=0.0)
     store.perform([CreateRun(record, {}, {"data": submission.arguments})])

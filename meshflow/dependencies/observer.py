@@ -9,9 +9,7 @@ Invariants:
 2. A task that uses nothing pays for one check of each audit event.
 """
 
-import _posixsubprocess
 import builtins
-import fcntl
 import importlib
 import importlib.util
 import json
@@ -47,6 +45,7 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.structs import Struct, field
 from meshflow.sources import importer
 from meshflow.system import linux
+from meshflow.system.platforms import fcntl, posixsubprocess
 
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
 _UNPICKLERS = ("meshflow.pickling.pickler", "cloudpickle")
@@ -173,7 +172,7 @@ class Observer:
                 self._handle(handlers[event], arguments)
 
         sys.addaudithook(audit_hook)
-        _posixsubprocess.fork_exec = self._wrap(_posixsubprocess.fork_exec, file_events.on_spawn, "_posixsubprocess")
+        posixsubprocess.fork_exec = self._wrap(posixsubprocess.fork_exec, file_events.on_spawn, "_posixsubprocess")
         variables: Any = type(os.environ)
         variables.__getitem__ = self._wrap_lookup(variables.__getitem__)
         builtins.__import__ = self._wrap_import(builtins.__import__)

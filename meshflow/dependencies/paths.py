@@ -134,7 +134,7 @@ class CodeVersion(NamedTuple):
         """The code that a client is about to submit."""
         if origin is None:
             return cls()
-        roots = tuple(root.partition(MOVED)[0] for root in origin.roots)
+        roots = tuple(root.partition(MOVED)[0] for root in (snapshot or origin).roots)
         return cls(roots, {} if snapshot is None else snapshot.paths, origin.changes)
 
     def path_of(self, name: str) -> str:

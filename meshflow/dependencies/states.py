@@ -1,7 +1,6 @@
 """The current states of files, folders and modules, in the forms of `protocol/dependencies.py`."""
 
 import os
-import posix
 import stat
 import sys
 from collections.abc import Container, Iterator
@@ -26,7 +25,7 @@ _BLOCK_BYTES = 64 * 1024
 _CACHES = ("__pycache__", ".ipynb_checkpoints", ".meshflow")
 """Entries that come and go without the user."""
 
-status, access = os.stat, os.access
+status, access, _read_link = os.stat, os.access, os.readlink
 """The functions without the observer."""
 
 
@@ -85,7 +84,7 @@ def written_bytes() -> int:
 def link_state(path: str) -> str:
     """The target of a symbolic link; `ABSENT` if there is none."""
     try:
-        return posix.readlink(path)
+        return _read_link(path)
     except OSError:
         return ABSENT
 

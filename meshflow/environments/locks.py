@@ -25,6 +25,7 @@ from meshflow.passwords import hide_passwords
 from meshflow.protocol.environment import CONDA, FOLDER, PIP_SECTION, REQUIREMENTS, Environment
 from meshflow.protocol.structs import Struct, msgspec
 from meshflow.system.durable_files import replace_file
+from meshflow.system.platforms import IS_LINUX, NeedsLinux
 
 HERE = "here"
 LOCK_ENDING = ".meshflow-lock"
@@ -61,6 +62,10 @@ def lock(given: "str | os.PathLike[str]", base_folder: str, *, runs_functions: b
 
         digest = digest_of(PLATFORM, PYTHON, builds())
         return Environment(REQUIREMENTS, name, "\n".join(builds()), digest, PYTHON, skips_missing=True)
+    if not IS_LINUX:  # Its solvers would choose packages for this system.
+        if not name.startswith("/") or Path(name).suffix.lower() in _KINDS:
+            raise NeedsLinux(f"the environment {name!r}, which is neither `here` nor a folder of the nodes,")
+        return Environment(FOLDER, name, name, digest_of(name), PYTHON if runs_functions else "")
     path = Path(os.path.abspath(os.path.join(base_folder, os.path.expanduser(name))))
     try:
         if path.suffix.lower() in _KINDS and not path.is_dir():

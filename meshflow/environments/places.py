@@ -3,10 +3,11 @@
 import hashlib
 import json
 import os
+import platform
 import sys
 from pathlib import Path
 
-PLATFORM = f"{sys.platform}-{os.uname().machine}"
+PLATFORM = f"{sys.platform}-{platform.machine()}"
 
 
 def cache_folder() -> Path:

@@ -14,6 +14,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from meshflow.system.node_paths import with_slashes
+
 LOADING_PARTS = (
     "meshflow.models.",
     "meshflow.interpreter.",
@@ -80,7 +82,7 @@ def insert_before_installed(folders: Iterable[str]) -> None:
 def is_installed(path: str) -> bool:
     """Whether a file belongs to Python itself, or was installed."""
     is_known = path.startswith((_STANDARD, _MESHFLOW, *_targets(os.environ.get("PYTHONPATH", ""))))
-    return is_known or any(f"/{folder}/" in path for folder in INSTALLED)
+    return is_known or any(f"/{folder}/" in with_slashes(path) for folder in INSTALLED)
 
 
 @lru_cache(maxsize=8)

@@ -20,6 +20,7 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.interpreter.wrapping import wrap
+from meshflow.system.platforms import IS_WINDOWS
 
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""
@@ -69,6 +70,8 @@ class ProcessEnvironment(NamedTuple):
 def environment() -> dict[bytes, bytes]:
     """The current variables, which must not be changed. Comparing them with a copy takes a microsecond."""
     data: dict[bytes, bytes] = os.environ._data  # type: ignore[attr-defined]
+    if IS_WINDOWS:
+        return {os.fsencode(name): os.fsencode(text) for name, text in data.items()}
     return data
 
 

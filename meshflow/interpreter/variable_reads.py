@@ -13,6 +13,7 @@ from types import FrameType
 from typing import Any
 
 from meshflow.interpreter.loaded_modules import is_installed
+from meshflow.interpreter.process_environment import environment
 
 _FORWARDING_MODULES = ("os", "posixpath", "collections.abc", "_collections_abc", __name__)
 """The modules whose functions read variables for their callers, as `os.getenv` and `os.path.expandvars` do."""
@@ -36,7 +37,7 @@ def _get(environ: Any, name: Any) -> Any:
         if (frame.f_code, frame.f_lineno) not in _iterating_sites:
             for thread, reads in [*_readers.values()]:
                 if thread == threading.get_ident():
-                    reads.setdefault((frame.f_code.co_filename, name), os.environb.get(os.fsencode(name)))
+                    reads.setdefault((frame.f_code.co_filename, name), environment().get(os.fsencode(name)))
     return _original_get(environ, name)
 
 

@@ -18,6 +18,7 @@ from datetime import date, datetime, time, timedelta
 from enum import Enum, Flag
 from inspect import Parameter, isabstract
 from numbers import Integral
+from pathlib import Path, WindowsPath
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -39,6 +40,8 @@ from meshflow.config.spelling import unspelled
 from meshflow.config.yes_no import parse_bool
 from meshflow.interpreter.annotations import signature
 from meshflow.models.named_fields import has_fields
+from meshflow.system.node_paths import NodePath
+from meshflow.system.platforms import IS_WINDOWS
 
 _COLLECTIONS: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
 _COLLECTIONS |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
@@ -81,6 +84,8 @@ def convert_to(value: object, kind: Any) -> Any:
     """
     if isinstance(value, str):
         return _parse(value, kind)
+    if isinstance(value, WindowsPath):
+        return NodePath(value)
     if type(value) not in _PLAIN or (isinstance(kind, type) and isinstance(value, kind)):
         return value
     if not _contains_record(kind):  # For these, msgspec ignores unknown fields.
@@ -400,4 +405,4 @@ def _decode_custom(kind: Any, value: object) -> Any:
         raise TypeError("no text can stand for one")  # The result would consist of letters.
     if not value:
         raise TypeError("expected a value, not an empty text")  # An empty path would be the current folder.
-    return kind(value)
+    return NodePath(value) if IS_WINDOWS and kind is Path else kind(value)

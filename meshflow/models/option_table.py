@@ -14,6 +14,7 @@ from meshflow.config.amounts import count, is_count, is_length, is_number, memor
 from meshflow.config.durations import positive_seconds, seconds, seconds_of, time_limit
 from meshflow.errors import UsageError
 from meshflow.protocol.resources import MAX_AMOUNT
+from meshflow.system.node_paths import text_for_nodes
 
 HERE, NODE = "here", "node"
 """The environments that are no paths."""
@@ -98,7 +99,7 @@ def _variables(value: object) -> dict[str, str]:
 
 
 def _environment(value: object) -> str:
-    name = os.fspath(value) if isinstance(value, os.PathLike) else value
+    name = text_for_nodes(value) if isinstance(value, os.PathLike) else value
     if not (isinstance(name, str) and name):
         raise ValueError(f'but must be a file or a folder, such as "requirements.txt", or "{HERE}" or "{NODE}"')
     return os.path.join(os.curdir, name) if name is not value and name in (HERE, NODE) else name

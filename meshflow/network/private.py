@@ -20,6 +20,7 @@ from pathlib import Path
 
 from meshflow.errors import UsageError
 from meshflow.protocol.structs import Struct
+from meshflow.system.platforms import require_linux
 
 _MESH_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _RUNTIME_VARIABLE = "MESHFLOW_RUNTIME_DIR"
@@ -103,6 +104,7 @@ def runtime_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
     Raises:
         BadMeshName: `mesh` cannot be the name of a folder.
     """
+    require_linux("a mesh without ssh")
     chosen = _absolute(environ.get(_RUNTIME_VARIABLE))
     if chosen is None:
         system = _absolute(environ.get("XDG_RUNTIME_DIR"))
@@ -129,6 +131,7 @@ def state_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
         BadMeshName: `mesh` cannot be the name of a folder.
         BadFolder: no environment variable contains a place for it.
     """
+    require_linux("a mesh without ssh")
     chosen = _absolute(environ.get(STATE_VARIABLE))
     if chosen is None:
         system, home = _absolute(environ.get("XDG_STATE_HOME")), _absolute(environ.get("HOME"))

@@ -28,6 +28,7 @@ _OPEN, _OPENED, _DATA, _CLOSE = range(4)
 _PIECE_BYTES = 64 * 1024
 _CONNECT_S = 3.0
 _STALL_S = 10
+_SEND_TIMEOUT = struct.pack("I", _STALL_S * 1000) if os.name == "nt" else struct.pack("ll", _STALL_S, 0)
 
 
 class Relay:
@@ -96,7 +97,7 @@ class Relay:
     def _read(self, number: int, peer: socket.socket) -> None:
         with suppress(OSError):
             peer.settimeout(None)
-            peer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", _STALL_S, 0))
+            peer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_TIMEOUT)
             peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for data in iter(lambda: peer.recv(_PIECE_BYTES), b""):
                 self._send(_DATA, number, data)

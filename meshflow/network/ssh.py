@@ -19,6 +19,7 @@ import secrets
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -30,6 +31,7 @@ from typing import IO, ParamSpec, TypeVar, cast
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.network import remote_host
 from meshflow.network.private import PrivateFolder
+from meshflow.system.platforms import IS_WINDOWS
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -65,6 +67,8 @@ printf "$end"
 printf '%s\\n' "$answer" >&4
 """
 _OPTIONS = ("ClearAllForwardings=yes", "ServerAliveInterval=5", "ServerAliveCountMax=3")
+_WITHOUT_CTRL_C = () if IS_WINDOWS else ("sh", "-c", 'trap "" INT; exec "$@"', "sh")
+"""Ctrl-C is for this program, which may go on. On Windows, a new process group ignores it."""
 _CONNECT_S = 10
 _LOGIN_S = 60.0
 """The time for a login at which no person can be asked. A startup file may wait for input that never comes."""
@@ -97,6 +101,8 @@ def check_host(host: str) -> None:
 
 def has_terminal() -> bool:
     """Whether ssh could ask the user on a terminal."""
+    if IS_WINDOWS:
+        return sys.stdin is not None and sys.stdin.isatty()
     with suppress(OSError), open("/dev/tty", "rb") as terminal:
         return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
     return False
@@ -170,13 +176,13 @@ class SshSession:
         may_ask = may_ask and (has_terminal() or "SSH_ASKPASS" in os.environ)
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115  # A master of ssh that stays would keep a pipe open.
         self._process = subprocess.Popen(
-            # Ctrl-C is for this program, which may go on.
-            ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *ssh_command(host, may_ask=may_ask)],
+            [*_WITHOUT_CTRL_C, *ssh_command(host, may_ask=may_ask)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
             env={**os.environ, **_prompt_variables},
             start_new_session=not may_ask,
+            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
         )
         self.reader, self.writer = cast(IO[bytes], self._process.stdout), cast(IO[bytes], self._process.stdin)
         self._pid, self._is_open, self._last_words = os.getpid(), False, ""
@@ -185,7 +191,7 @@ class SshSession:
         timer.daemon = True
         timer.start()
         try:
-            with self._showing_errors() if may_ask and has_terminal() else nullcontext():
+            with self._showing_errors() if may_ask and has_terminal() and not IS_WINDOWS else nullcontext():
                 self._open(modules, pythons)
         except BaseException:
             self.close()

@@ -22,6 +22,7 @@ from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
+from meshflow.system.node_paths import text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
 from meshflow.tasks.abort_watch import abort_watch
@@ -90,8 +91,8 @@ class NotebookTask(Step):
         self._image = image
         self._runtime = runtime
         super().__init__(name, executor, env, **options)
-        self._notebook = os.fspath(notebook)
-        self._output = FileName(os.fspath(output) if output is not None else _output_name(self._notebook))
+        self._notebook = text_for_nodes(notebook)
+        self._output = FileName(text_for_nodes(output) if output is not None else _output_name(self._notebook))
         self._params = dict(params) if isinstance(params, Mapping) else tuple(params)
         self._varnames = dict(varnames or {})
         self._results = tuple(results)

@@ -17,6 +17,7 @@ from meshflow.protocol.environment import Environment
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.software import PYTHON_PACKAGE
 from meshflow.protocol.structs import replace
+from meshflow.system.platforms import IS_LINUX
 
 
 class Setting(NamedTuple):
@@ -98,7 +99,8 @@ _is_drawing = ContextVar("is_drawing", default=False)
 def for_run(given: "str | os.PathLike[str] | None") -> Environments:
     """Those of a submission with this option. Raises UsageError: it names no environment."""
     name = environment_name("the submission", given)
-    return Environments(name if name in ("", HERE, NODE) else os.path.abspath(os.path.expanduser(name)))
+    is_final = name in ("", HERE, NODE) or not IS_LINUX
+    return Environments(name if is_final else os.path.abspath(os.path.expanduser(name)))
 
 
 @contextmanager

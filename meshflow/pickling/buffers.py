@@ -13,7 +13,6 @@ A huge result is a `MovingFile`: its memory is freed while its file grows, unles
 Source: PEP 574; memfd_create(2).
 """
 
-import fcntl
 import mmap
 import os
 from bisect import bisect_left, bisect_right
@@ -33,6 +32,7 @@ from meshflow.pickling.file_pool import FilePool, reopen
 from meshflow.pickling.pickler import Large
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
+from meshflow.system.platforms import IS_LINUX, fcntl
 
 LARGE_BYTES = 64 * 1024
 """Below this size, copying costs less than a file."""
@@ -47,9 +47,10 @@ _MAX_OPEN = 256
 """The maximum number of memory files that a process has at the same time, and of its mappings. Each of them has a file
 descriptor, and a process may commonly have a thousand. Further values are copied."""
 
-_ALIGNMENT = mmap.PAGESIZE
+_ALIGNMENT = mmap.PAGESIZE if IS_LINUX else 4096
 """Each large part begins at a multiple of this. Many processors copy several times slower if the offset within a page
-is slightly larger at the target than at the source, and objects hardly ever begin at the end of a page."""
+is slightly larger at the target than at the source, and objects hardly ever begin at the end of a page. Other
+systems only read what nodes have written, and Apple's processors have larger pages."""
 
 _NUMBERS = frozenset((int, float, bool, type(None), complex))
 

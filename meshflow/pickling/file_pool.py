@@ -10,7 +10,6 @@ get the same open file description, so the file is opened again for them.
 Source: fcntl(2), F_SETLEASE.
 """
 
-import fcntl
 import mmap
 import os
 from collections import deque
@@ -20,6 +19,7 @@ from contextlib import suppress
 from meshflow.pickling.pickler import Large
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.platforms import fcntl
 
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""

@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
 from operator import attrgetter, itemgetter
+from pathlib import PosixPath, WindowsPath
 from traceback import walk_stack
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
@@ -40,6 +41,8 @@ from meshflow.pickling import (
     reducers,
     user_modules,
 )
+from meshflow.system.node_paths import NodePath, reduce_path, source_name
+from meshflow.system.platforms import IS_WINDOWS
 
 if TYPE_CHECKING:
     from meshflow.pickling.run_data import Output
@@ -223,6 +226,8 @@ def dump_plain(value: object) -> bytes | None:
 def loads(data: bytes | memoryview, buffers: Sequence[Large] = ()) -> Any:
     """The value that was passed to `dumps`, or to `dump_parts`, with the buffers that it has left out. Raises all
     exceptions of unpickling."""
+    if IS_WINDOWS:
+        return _Unpickler(io.BytesIO(data), buffers=buffers).load()
     return pickle.loads(data, buffers=buffers) if buffers else pickle.loads(data)
 
 
@@ -306,6 +311,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         {
             functools._lru_cache_wrapper: reducers.reduce_cached,
             functools.cached_property: reducers.reduce_cached_property,
+            **dict.fromkeys((WindowsPath, NodePath), reduce_path),
             **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), reducers.reduce_typing),
             **({typing.ForwardRef: reducers.reduce_reference} if annotations.ARE_LAZY else {}),
         },
@@ -319,7 +325,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, CodeType):
             referenced_names.update(obj.co_names)
             make, arguments = self.dispatch_table[CodeType](obj)
-            file = "".join(obj.co_filename)  # a new text, so that the bytes do not depend on other uses of this one
+            file = "".join(source_name(obj.co_filename))  # a new text: the bytes must not depend on its other uses
             return make, (*arguments[:_FILENAME_INDEX], file, *arguments[_FILENAME_INDEX + 1 :])
         if user_modules.modules and self.user_modules_by_name and user_modules.defines(obj):
             return _reduce_user_definition(obj)
@@ -351,6 +357,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reducers.is_dispatching(obj):
             return reducers.reduce_dispatching(obj)
         if isinstance(obj, FunctionType):
+            if IS_WINDOWS:
+                reducers.rename_source(reduced)
             return module_variables.with_library_references(obj, reduced)
         if isinstance(obj, type):
             return reducers.with_subclasses(obj, reducers.with_slots(obj, reduced))
@@ -517,7 +525,13 @@ class TaskPickler(CodePickler):
         return _shared, (index,)
 
 
-class _RestrictedUnpickler(pickle.Unpickler):
+class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        return NodePath if IS_WINDOWS and found is PosixPath else found
+
+
+class _RestrictedUnpickler(_Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if name not in _SAFE_GLOBALS.get(module.partition(".")[0], ()):
             raise pickle.UnpicklingError(name)

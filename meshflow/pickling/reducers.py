@@ -16,6 +16,7 @@ from typing import Any, NewType
 from meshflow.interpreter import annotations, user_code
 from meshflow.interpreter.loaded_modules import variable
 from meshflow.moved import stored_as
+from meshflow.system.node_paths import source_name
 
 _SUBCLASSES_ATTRIBUTE = "__meshflow_subclasses__"
 """An attribute that keeps the subclasses alive, because a class has only weak references to them."""
@@ -45,6 +46,14 @@ def suppress_init_subclass(bases: Iterable[type]) -> Iterator[None]:
 
 def _has_subclass_hook(kind: type) -> bool:
     return "__init_subclass__" in vars(kind) and user_code.is_own(sys.modules.get(kind.__module__))
+
+
+def rename_source(reduced: tuple[Any, ...]) -> None:
+    """In the instructions of cloudpickle for a function, give `__file__` the name that the file has on the nodes."""
+    if len(reduced) > 2:
+        for names in (reduced[1][1], reduced[2][1]["__globals__"]):
+            if isinstance(names.get("__file__"), str):
+                names["__file__"] = source_name(names["__file__"])
 
 
 def reduce_cached(function: Any) -> str | tuple[Any, ...]:

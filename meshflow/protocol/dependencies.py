@@ -211,7 +211,7 @@ def reason_of(dependency: Dependency, state: str, entry: str = "") -> str:
     if kind in (Kind.LISTED, Kind.INPUTS) and entry not in ("", name):
         is_new = entry.removeprefix(f"{name.rstrip('/')}/" if kind is Kind.LISTED else "") in state.split("\n")
         return f"{'its input ' * (kind is Kind.INPUTS)}{_display_name(kind, entry)} is {'new' if is_new else 'gone'}"
-    if kind is Kind.VARIABLE:
+    if kind is Kind.VARIABLE and not state.startswith("?"):
         return f"the environment variable {name} has changed"
     if kind is Kind.GET:
         return f"the value {name} has changed"

@@ -16,7 +16,6 @@ Invariants:
 import errno
 import linecache
 import os
-import posix
 import re
 import sys
 import tempfile
@@ -40,8 +39,10 @@ from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import importing_script, inspecting
 from meshflow.sources.shadowing import pop_shadowed_modules
-from meshflow.sources.snapshot import MOVED, unpack_files
+from meshflow.sources.snapshot import MOVED, Snapshot, unpack_files
 from meshflow.sources.state import module_values
+from meshflow.system.node_paths import source_name
+from meshflow.system.platforms import posix
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader
@@ -83,6 +84,12 @@ class Origin(NamedTuple):
     """The paths of files that were too large."""
     installed: tuple[tuple[str, str], ...] = ()
     """Packages that the code imports, with their versions on the submitting host."""
+
+
+def origin_of_snapshot(snapshot: Snapshot, script: str, file: str, changes: bytes = b"") -> Origin:
+    """The origin with these files."""
+    roots, left_out = tuple(map(source_name, snapshot.roots)), tuple(map(source_name, snapshot.left_out))
+    return Origin(snapshot.name, roots, snapshot.packages, script, file, changes, left_out, snapshot.installed)
 
 
 class ActiveSnapshot:

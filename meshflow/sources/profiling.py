@@ -25,6 +25,7 @@ from meshflow.interpreter import outline, user_code
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.interpreter.outline import Outline
+from meshflow.interpreter.process_environment import environment
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LongLivedPickler
 from meshflow.pickling.pickler import PROTOCOL
@@ -186,7 +187,7 @@ def guess(script: Path) -> Profile:
     modules = [name for name in names if not _is_always_installed(name) and is_installed(_origin_of(name, folders))]
     assigned = [each for source in sources for each in source.set_variables]
     variables = {os.fsencode(name): os.fsencode(constant) for name, constant in assigned if constant is not None}
-    return Profile(tuple(modules), {name: text for name, text in variables.items() if os.environb.get(name) != text})
+    return Profile(tuple(modules), {name: text for name, text in variables.items() if environment().get(name) != text})
 
 
 def _import_order(names: Iterable[str], own_source: Callable[[str], Outline | None]) -> dict[str, None]:

@@ -122,7 +122,7 @@ def _snapshot(
     if not found.digests or (is_script_only and not _may_spawn(str(script))):
         return None, Origin("", (), (), MAIN)
     place = "" if script is None else found.relative_path(script)
-    return found, Origin(found.name, found.roots, found.packages, MAIN, place, b"", found.left_out, found.installed)
+    return found, importer.origin_of_snapshot(found, MAIN, place)
 
 
 def name() -> str:

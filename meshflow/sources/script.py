@@ -32,7 +32,7 @@ from meshflow.interpreter import outline, process_environment, user_code
 from meshflow.interpreter.loaded_modules import INSTALLED, insert_before_installed, is_installed, module_paths
 from meshflow.moved import former_names
 from meshflow.sources.import_guard import importing_script, redirect_output
-from meshflow.sources.importer import Origin
+from meshflow.sources.importer import Origin, origin_of_snapshot
 from meshflow.sources.local_modules import LocalModuleFinder
 from meshflow.sources.shadowing import pop_shadowed_modules, shadowing_warning
 from meshflow.sources.snapshot import Snapshot
@@ -55,12 +55,12 @@ check each module again would take most of the time of submitting a small workfl
 
 def is_path(name: str) -> bool:
     """Whether the name of a workflow is the path of its file."""
-    return name.lower().endswith(".py") or "/" in name
+    return name.lower().endswith(".py") or "/" in name or os.sep in name
 
 
 def dotted_name(name: str, path: Path) -> str:
     """`name` if it names the script at `path` with its packages, such as `beam.scan`; otherwise empty."""
-    return "" if path.name.startswith(name) or "/" in name else name
+    return "" if path.name.startswith(name) or "/" in name or os.sep in name else name
 
 
 def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
@@ -215,8 +215,8 @@ class Script:
                     os.chdir(cwd)
                 sys.path[:] = path
                 if process_environment.environment() != environment:
-                    os.environb.clear()
-                    os.environb.update(environment)
+                    os.environ.clear()
+                    os.environ.update((os.fsdecode(name), os.fsdecode(text)) for name, text in environment.items())
                 sys.meta_path.remove(self.finder)
                 self.finder.modules = _pop_local_modules(self.folders, others)
                 _foreign_modules.clear()
@@ -229,11 +229,9 @@ class Script:
         if is_installed(str(self.path)):
             return None, None
         snapshot = self._take_snapshot()
-        packages, file = snapshot.packages, snapshot.relative_path(self.path)
         changes = self.finder.changes(vars(self.module), {*snapshot.paths.values()})
         unsent.warn_of_statements(vars(self.module))
-        left_out, installed = snapshot.left_out, snapshot.installed
-        return snapshot, Origin(snapshot.name, snapshot.roots, packages, self.name, file, changes, left_out, installed)
+        return snapshot, origin_of_snapshot(snapshot, self.name, snapshot.relative_path(self.path), changes)
 
 
 @lru_cache(maxsize=8)
@@ -304,7 +302,8 @@ def _is_local_module(name: str, module: ModuleType, prefixes: tuple[str, ...]) -
         )
     if not paths[0].startswith(prefixes) or (name in sys.stdlib_module_names and is_installed(paths[0])):
         return False
-    expected = [f"{each}{entry}" for each in prefixes for entry in (f"{name}.py", f"{name}/__init__.py", name)]
+    entries = f"{name}.py", os.path.join(name, "__init__.py"), name
+    expected = [f"{each}{entry}" for each in prefixes for entry in entries]
     return all(place in expected for place in paths)
 
 

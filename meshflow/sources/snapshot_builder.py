@@ -45,6 +45,7 @@ from meshflow.sources.source_files import (
     stat_file,
     top_of,
 )
+from meshflow.system.node_paths import with_slashes
 
 MAX_FILES = 4000
 MAX_BYTES = 32 * 1024 * 1024
@@ -121,7 +122,7 @@ class _TopLevel(NamedTuple):
     @property
     def path(self) -> str:
         """The path of that file or folder."""
-        return self.mapped_path or f"{self.root}/{self.entry}"
+        return self.mapped_path or f"{self.root}/{self.entry}".replace("/", os.sep)
 
 
 class _Package(NamedTuple):
@@ -182,7 +183,7 @@ class _SnapshotBuilder:
         if tops := [top for name in done for top in self._tops.get(name, ())]:
             self._add_metadata(tops)
         for path, pinned in self._pinned.items():  # They may be gone.
-            for root in [root for root in self._roots if path.startswith(f"{root}/")][:1]:
+            for root in [root for root in self._roots if path.startswith(root + os.sep)][:1]:
                 self._add_file(root, pinned.entry)
         places = [place for place, _, path in self._files.values() if path == str(script)]
         places += sorted(
@@ -363,7 +364,11 @@ class _SnapshotBuilder:
             root = known[0].root if known else os.path.dirname(place)
             if root not in self._roots:
                 self._roots.append(root)
-            tops.append(_TopLevel(root, entry, is_folder, "" if place == f"{root}/{entry}" else place))
+            tops.append(
+                _TopLevel(
+                    root, entry, is_folder, "" if with_slashes(place) == with_slashes(f"{root}/{entry}") else place
+                )
+            )
             if tops[-1].mapped_path:
                 self._moved.append(f"{place}{MOVED}{self._roots.index(root)}/{entry}")
         return tops
@@ -404,7 +409,7 @@ class _SnapshotBuilder:
     def _add_file(self, within: _TopLevel | str, found: FileEntry) -> None:
         """Add a file of a package or of a root, if it can be read."""
         top = _TopLevel(within, "", is_folder=True) if isinstance(within, str) else within
-        inside = (top.entry + found.path[len(top.path.rstrip("/")) :]).lstrip("/")
+        inside = with_slashes(top.entry + found.path[len(top.path.rstrip("/")) :]).lstrip("/")
         place = f"{self._roots.index(top.root)}/{inside}"
         key = place if top.mapped_path else found.path
         pinned = self._pinned.get(found.path)

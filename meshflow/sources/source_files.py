@@ -71,7 +71,7 @@ def stat_file(path: str) -> Iterator[FileEntry]:
     with suppress(OSError):  # It may be a link to nowhere.
         state = os.stat(path)
         if stat.S_ISREG(state.st_mode):
-            yield FileEntry(path, state)
+            yield FileEntry(path.replace("/", os.sep), state)
 
 
 def file_info(found: FileEntry) -> FileInfo | None:

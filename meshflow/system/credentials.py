@@ -1,10 +1,10 @@
 """The user and groups under which a command runs."""
 
-import grp
 import os
-import pwd
 from collections.abc import Callable
 from dataclasses import dataclass
+
+from meshflow.system.platforms import grp, pwd
 
 
 @dataclass(frozen=True, slots=True)

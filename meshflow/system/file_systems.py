@@ -9,6 +9,8 @@ import os
 import sys
 from contextlib import suppress
 
+from meshflow.system.platforms import IS_LINUX
+
 _MEMORY = {0x01021994: "tmpfs", 0x858458F6: "ramfs"}
 _NATIVE = _MEMORY | {
     0xEF53: "ext2, ext3, ext4",
@@ -31,7 +33,7 @@ _LOCAL_FUSE = ("fuseblk", "fuse.fuse-overlayfs")
 _NFS = 0x6969
 
 # Both are taken now, so that their use does not count among the dependencies of a task.
-_statfs, _status = ctypes.CDLL(None).statfs, os.stat
+_statfs, _status = ctypes.CDLL(None).statfs if IS_LINUX else None, os.stat
 
 StrPath = str | os.PathLike[str]
 
@@ -61,10 +63,10 @@ def network_file_system(path: StrPath) -> str:
 
 
 def _look(path: StrPath) -> tuple[bytes, int]:
-    """The path, or the nearest folder above it that exists, and the number of its file system."""
+    """The path, or the nearest folder above it that exists, and the number of its file system; 0: unknown."""
     answer = (ctypes.c_long * 64)()  # This is larger than any `struct statfs`, which begins with `f_type`.
     name = os.fspath(path).encode(sys.getfilesystemencoding(), "surrogateescape")
-    while _statfs(name, answer) and name not in (b"/", b"."):
+    while _statfs and _statfs(name, answer) and name not in (b"/", b"."):
         name = os.path.dirname(name) or b"."
     return name, answer[0] & 0xFFFFFFFF
 

@@ -12,10 +12,12 @@ import sys
 from collections.abc import Callable
 from functools import cache
 
+from meshflow.system.platforms import IS_LINUX
+
 MFD_CLOEXEC = 1
 MFD_ALLOW_SEALING = 2
 
-O_TMPFILE = 0o20000000 | os.O_DIRECTORY
+O_TMPFILE = 0o20000000 | os.O_DIRECTORY if IS_LINUX else 0
 
 F_ADD_SEALS = 1033
 F_GET_SEALS = 1034
@@ -39,6 +41,8 @@ def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
     """
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, flags)
+    if not IS_LINUX:
+        raise OSError(errno.ENOSYS, "this system has no files in memory")
     return _memfd_create()(name.encode(), flags)
 
 
@@ -78,7 +82,7 @@ def _system_call(name: str, number: int | None) -> Callable[..., int]:
     libc = ctypes.CDLL(None, use_errno=True)
     function, first = getattr(libc, name, None), []
     if function is None:
-        if number is None or sys.platform != "linux" or sys.maxsize < 2**32:
+        if number is None or sys.maxsize < 2**32:
             raise OSError(errno.ENOSYS, f"this system has no {name}")
         function, first = libc.syscall, [ctypes.c_long(number)]
 
@@ -91,5 +95,5 @@ def _system_call(name: str, number: int | None) -> Callable[..., int]:
     return call
 
 
-if not hasattr(os, "memfd_create") and sys.platform == "linux":
+if not hasattr(os, "memfd_create") and IS_LINUX:
     _memfd_create()  # Now, in a fork server, and not in each process that is forked from it.

@@ -2,12 +2,13 @@
 (`pickling/buffers.py` does)."""
 
 import errno
-import fcntl
+import io
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 
 from meshflow.system import linux
+from meshflow.system.platforms import fcntl
 
 _MAX_PIECES = 1024
 """The maximum number of pieces for one write call (IOV_MAX of Linux)."""
@@ -114,6 +115,14 @@ class MemoryFile:
         self.fileno = -1
         if isinstance(self._owner, _Descriptor):
             self._owner.close()
+
+
+class MemoryBuffer(io.BytesIO):
+    """Collects a value on a system without files in memory."""
+
+    def append(self, *pieces: bytes | memoryview) -> None:
+        """Add data at the end."""
+        self.writelines(pieces)
 
 
 def _truncated_error(read_bytes: int, memory_file: MemoryFile) -> OSError:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 
 from meshflow.system import linux
+from meshflow.system.platforms import IS_LINUX
 
 _MAX_PACKET_BYTES = 16 * 1024
 """A larger frame is sent as a file in memory. Its descriptor is in the packet."""
@@ -29,8 +30,8 @@ _CREDENTIALS = struct.Struct("=iII")
 """The process, the user and the group (unix(7), SO_PEERCRED)."""
 
 _FILENO_BYTES = 4
-_RIGHTS_BYTES = socket.CMSG_SPACE((MAX_FILES + 1) * _FILENO_BYTES)
-_CLOSE_ON_EXEC = int(socket.MSG_CMSG_CLOEXEC)  # Combining members of an enumeration takes longer.
+_RIGHTS_BYTES = socket.CMSG_SPACE((MAX_FILES + 1) * _FILENO_BYTES) if IS_LINUX else 0
+_CLOSE_ON_EXEC = int(socket.MSG_CMSG_CLOEXEC) if IS_LINUX else 0  # Combining members of an enumeration takes longer.
 
 
 class JobQueue:

@@ -22,7 +22,6 @@ import contextlib
 import logging
 import math
 import os
-import posix
 import select
 import shlex
 import signal
@@ -37,6 +36,7 @@ from meshflow.errors import StopTask, WorkflowError
 from meshflow.system import linux
 from meshflow.system.bash_syntax import shell_for
 from meshflow.system.credentials import Identity
+from meshflow.system.platforms import posix
 
 GRACE_S = 2.0
 """Seconds between SIGTERM and SIGKILL: enough to close files, short enough for a user who waits for a stop. The node
@@ -266,13 +266,13 @@ class ProcessGroup:
         """The reading end of a new pipe, which is added to `passed`."""
         reader, writer = os.pipe()
         passed.append(reader)
-        self._watch(writer, self._write, select.POLLOUT)
+        self._watch(writer, self._write, is_writing=True)
         os.set_blocking(writer, False)
         self._input = memoryview(data)
         return reader
 
-    def _watch(self, fileno: int, handler: Callable[[int], None], events: int = select.POLLIN) -> None:
-        self._poll.register(fileno, events)
+    def _watch(self, fileno: int, handler: Callable[[int], None], is_writing: bool = False) -> None:
+        self._poll.register(fileno, select.POLLOUT if is_writing else select.POLLIN)
         self._handlers[fileno] = handler
 
     def _forget(self, fileno: int) -> None:

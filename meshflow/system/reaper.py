@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from typing import IO
 from weakref import WeakSet
 
+from meshflow.system.platforms import IS_WINDOWS
+
 MARK = "MESHFLOW_TASK_PROCESS"
 """The environment variable that tells to which task a process belongs."""
 
@@ -73,4 +75,5 @@ def _close_pipes() -> None:
         pipe.close()
 
 
-os.register_at_fork(after_in_child=_close_pipes)
+if not IS_WINDOWS:
+    os.register_at_fork(after_in_child=_close_pipes)

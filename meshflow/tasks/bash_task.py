@@ -13,7 +13,7 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Callable, Collection, Mapping, Sequence
-from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM, strsignal
+from signal import Signals, strsignal
 from typing import IO, TypeAlias, Unpack
 
 from meshflow.errors import WorkflowError
@@ -209,7 +209,7 @@ class BashTask(BaseTask):
         if ok_codes is None:
             is_watched = self._callback_end is not None or self._callback_process is not None
             number = -code if code < 0 else code - 128  # The shell tells the signal of a program in this way.
-            if is_watched or number not in (SIGKILL, SIGTERM, SIGINT, SIGHUP):
+            if is_watched or number not in (Signals.SIGKILL, Signals.SIGTERM, Signals.SIGINT, Signals.SIGHUP):
                 return None
             return f"the command of task {self.name!r} was killed ({strsignal(number)}), exit code {code}"
         if code in ok_codes:

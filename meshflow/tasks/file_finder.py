@@ -11,6 +11,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle
+from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.file_names import anchored, parse_name
 from meshflow.tasks.options import TaskOptions
@@ -100,7 +101,7 @@ def find_files(
     Raises:
         UsageError: the pattern is invalid or has no placeholder, or there is no volume.
     """
-    pattern = os.fspath(pattern) if isinstance(pattern, os.PathLike) else pattern
+    pattern = text_for_nodes(pattern) if isinstance(pattern, os.PathLike) else pattern
     parse_name(pattern.removesuffix("/") if isinstance(pattern, str) else pattern)  # A folder may have a star here.
     parsed = Pattern(pattern)
     if not any(parsed.wildcards):

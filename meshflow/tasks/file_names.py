@@ -14,6 +14,7 @@ from string import Template
 from typing import Any, Protocol, Self
 
 from meshflow.errors import UsageError
+from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, BadKey, is_outside, is_plain, is_tree, misspelling, validate_key
@@ -174,7 +175,7 @@ def parse_name(text: str, *, is_written: bool = False) -> FileName:
 
 
 def _text_of(name: object) -> str:
-    text = os.fspath(name) if isinstance(name, os.PathLike) else name
+    text = text_for_nodes(name) if isinstance(name, os.PathLike) else name
     if isinstance(text, str) and text and "\0" not in text and not is_plain(text):
         return str(text)  # Only the volume tells what it means.
     return str(validate_key(text))

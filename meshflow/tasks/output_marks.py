@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import PurePath
 
 from meshflow.errors import UsageError
+from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.file_names import FileName, Values
 
 TEMP, OPTIONAL = "temp", "optional"
@@ -57,7 +58,7 @@ def optional(name: str) -> str:
 def _marked(name: str, mark: str) -> MarkedName:
     if not isinstance(name, str | PurePath):
         raise UsageError(f"{mark}() takes the name of one output as a text, not {name!r:.80}")
-    marked = MarkedName(name)
+    marked = MarkedName(text_for_nodes(name))
     marked.marks = frozenset([mark, *getattr(name, "marks", ())])
     return marked
 

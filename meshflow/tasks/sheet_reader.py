@@ -2,6 +2,7 @@
 
 import dis
 import os
+import posixpath
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from types import CodeType
@@ -16,6 +17,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle, Wiring, current_wiring
+from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
@@ -120,9 +122,10 @@ def read_rows(
     """
     if not isinstance(path, str | os.PathLike) or isinstance(columns, str):
         raise UsageError("write read_rows('samples.csv'), or read_rows('samples.csv', columns=['sample', 'lane'])")
-    text, wiring = os.fspath(path), current_wiring()
+    text, wiring = text_for_nodes(path), current_wiring()
     if volume is None and wiring is not None and wiring.defaults.get("volume") is None:
-        folder, text = os.path.split(os.path.abspath(os.path.expanduser(text)))
+        whole = posixpath.normpath(text) if text.startswith("/") else os.path.abspath(os.path.expanduser(text))
+        folder, text = os.path.split(whole)
         volume = Volume("sheets", folder)
     reading = {"columns": tuple(columns), "sheet": sheet, "encoding": encoding, "comments": comments}
     reader = SheetReader(name, reading, allow_empty, inputs=[text], volume=volume, **{**options, "cache": False})

@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshflow.system.memory_file import MemoryFile
+from meshflow.system.memory_file import MemoryBuffer, MemoryFile
+from meshflow.system.platforms import IS_LINUX
 
 TICKET_BYTES = 16
 """The size of the ticket. The receiver sends it first, to identify the transfer."""
@@ -69,7 +70,9 @@ class Connection:
                 count = cipher.encrypt_into(nonce, piece[:size], None, sealed[: size + _TAG_BYTES])
                 peer.sendall(sealed[:count])
 
-    def receive(self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile) -> None:
+    def receive(
+        self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile | MemoryBuffer
+    ) -> None:
         """Fetch a value of that size into an empty memory file.
 
         Raises:
@@ -100,7 +103,7 @@ class Connection:
         """Begin to connect, without waiting. The first write waits until the connection exists, and can be
         interrupted."""
         self._peer = peer
-        peer.setblocking(False)
+        peer.setblocking(not IS_LINUX)  # Other systems do not let a write wait.
         with suppress(BlockingIOError):
             peer.connect(place)
         if self._is_aborted:
@@ -111,6 +114,8 @@ def _set_timeouts(peer: socket.socket) -> None:
     """Let the kernel measure the timeouts. Otherwise, Python would ask it before each piece whether the socket is
     ready."""
     peer.setblocking(True)
+    if not IS_LINUX:  # The other end is a tunnel, which has its own.
+        return
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _TIMEVAL.pack(_STALL_S, 0))
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (

@@ -6,7 +6,6 @@ Invariant: a stamp is kept only if every later change gives another one. A file 
 again within the same tick of the disk's clock, so it has no stamp yet.
 """
 
-import fcntl
 import hashlib
 import os
 import re
@@ -17,6 +16,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from meshflow.system import file_times
+from meshflow.system.platforms import fcntl
 
 LARGE_BYTES = 1 << 20
 """Reading a smaller file costs little more than reading a note."""

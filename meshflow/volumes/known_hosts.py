@@ -9,7 +9,6 @@ Invariants:
 Source: sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT".
 """
 
-import fcntl
 import hashlib
 import hmac
 import logging
@@ -22,6 +21,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from meshflow.system.platforms import fcntl
 
 USER_FILE = "~/.ssh/known_hosts"
 _OTHER_FILES = ("~/.ssh/known_hosts2", "/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2")

@@ -4,7 +4,6 @@ Importing fsspec costs a task process more than a hundred short steps do.
 """
 
 import errno
-import fcntl
 import os
 import shutil
 import stat
@@ -14,6 +13,7 @@ from typing import Any, BinaryIO
 
 from meshflow.dependencies.states import status
 from meshflow.system.file_systems import is_native
+from meshflow.system.platforms import fcntl
 
 _CLONE = 0x40049409
 """FICLONE of Linux: the copy shares the blocks of its original until one of them is written."""

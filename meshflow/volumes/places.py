@@ -5,7 +5,9 @@ lie beside each other stay so.
 """
 
 import os
+import posixpath
 
+from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.keys import BadKey, is_ordinary, is_outside, is_plain, is_tree, trees_of, validate_key
 from meshflow.volumes.volume import Volume
 
@@ -38,6 +40,8 @@ def locate(path: str, volume: Volume | None, *, is_written: bool = False) -> str
         return validate_key(path)
     from meshflow.dependencies.observer import observer  # Few steps need it.
 
+    if path.startswith("~/") and not IS_LINUX:
+        raise BadKey(f"{path!r:.200} is in the home folder of this computer; write the path that it has on the nodes")
     top = folder_of(volume)
     with observer.paused():
         name = os.path.expanduser(path) if path.startswith("~/") else path
@@ -65,23 +69,26 @@ def in_working_folder(name: str, volume: Volume | None) -> str:
         from meshflow.dependencies.observer import observer  # Few steps need it.
 
         with observer.paused():
-            name = _normal(f"{os.path.realpath(f'{folder_of(volume)}/')}/{name}") + "/" * is_tree(name)
+            name = _normal(f"{_real(f'{folder_of(volume)}/')}/{name}") + "/" * is_tree(name)
     return OUTSIDE + name
 
 
+def _real(path: str) -> str:
+    """The links of another system say nothing of those on the nodes."""
+    return os.path.realpath(path) if IS_LINUX else _normal(path)
+
+
 def _normal(path: str) -> str:
-    return os.path.normpath(path).replace("//", "/")
+    return posixpath.normpath(path).replace("//", "/")
 
 
 def _from_folder(path: str, top: str) -> str:
     if not path.startswith("/") and ".." not in path.split("/"):
         return _normal(path)
-    real_top = os.path.realpath(f"{top}/")
-    before, up, after = f"{os.path.join(real_top, path)}/".rpartition("/../")
-    whole = _normal(
-        f"{os.path.realpath(before + up)}/{after}" if up else after
-    )  # `..` of a link is that of its target.
+    real_top = _real(f"{top}/")
+    before, up, after = f"{posixpath.join(real_top, path)}/".rpartition("/../")
+    whole = _normal(f"{_real(before + up)}/{after}" if up else after)  # `..` of a link is that of its target.
     for folder in trees_of(whole + "/" * is_tree(path)):
-        if f"{(real := os.path.realpath(folder))}/".startswith(os.path.join(real_top, "")):
-            return os.path.relpath(f"{real}/{whole[len(folder) :]}", real_top)
-    return whole if path.startswith("/") else os.path.relpath(whole, real_top)
+        if f"{(real := _real(folder))}/".startswith(posixpath.join(real_top, "")):
+            return posixpath.relpath(f"{real}/{whole[len(folder) :]}", real_top)
+    return whole if path.startswith("/") else posixpath.relpath(whole, real_top)

@@ -9,6 +9,7 @@ from typing import Any, Self
 from meshflow.config.document import read_entry
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.moved import former_names
+from meshflow.system.node_paths import text_for_nodes
 
 ALIASES = {"id": "name"}
 """Keys in documents of flowserv, and the names here."""
@@ -43,8 +44,8 @@ class Volume:
         """
         if not isinstance(self.name, str) or not self.name:
             raise BadVolume(f"the name of a volume must be a text that is not empty, not {self.name!r:.80}")
-        if isinstance(self.url, os.PathLike):
-            object.__setattr__(self, "url", os.fspath(self.url))
+        if isinstance(self.url, str | os.PathLike):
+            object.__setattr__(self, "url", text_for_nodes(self.url))
         if not isinstance(self.url, str) or not (self.url.startswith("/") or "://" in self.url):
             raise BadVolume(
                 f"the url of volume {self.name!r} must be like 's3://bucket/prefix', or the absolute path of a folder"

@@ -8,7 +8,6 @@ Making and removing folders costs more than a short command. So the next instanc
 the one before it, under a new name, if it is as it was made and no program of that instance still runs.
 """
 
-import fcntl
 import os
 import stat
 import sys
@@ -26,6 +25,7 @@ from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.system import control_groups
 from meshflow.system.file_systems import is_local
+from meshflow.system.platforms import IS_LINUX, fcntl
 from meshflow.volumes import failed_folders
 from meshflow.volumes.keys import format_keys
 
@@ -36,7 +36,7 @@ _MIN_AGE_S = 60.0
 
 _MAX_LINKS = 40
 
-_FOLDER_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY
+_FOLDER_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY if IS_LINUX else 0
 
 _next_search_at: dict[str, float] = {}
 

@@ -10,6 +10,7 @@ from meshflow.cli.base import command, echo, hint, load_config, mesh_options, ou
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, instant, listing, run_document, size
 from meshflow.protocol.records import RunRecord, State
+from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.volume import Volume
 
 _FINAL = [state.value for state in State if state.is_final and state not in (State.LOST, State.SKIPPED)]
@@ -117,6 +118,8 @@ def gc(
 
 
 def _remove_environments(setting: str, age_s: float | None, output: str, *, is_dry: bool) -> list[str]:
+    if not IS_LINUX:
+        return []
     from meshflow.environments import places, upkeep
 
     root = places.root_of(setting)

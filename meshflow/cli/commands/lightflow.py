@@ -9,6 +9,7 @@ from meshflow.cli.commands.submit import submit
 from meshflow.cli.commands.workflows import workflows
 from meshflow.cli.output import colored, local_time
 from meshflow.client.documents import plain
+from meshflow.system.platforms import require_linux
 
 if TYPE_CHECKING:
     from meshflow.queue.models import JobStats, WorkerStats
@@ -79,6 +80,7 @@ def worker() -> None:
 @click.pass_context
 def start(ctx: click.Context, queues: str, name: str | None, concurrency: int | None, config: str | None) -> None:
     """Run a worker until it is stopped. Options of Celery other than -c are ignored."""
+    require_linux("`meshflow worker start`")
     from meshflow.cli.commands.node import node
     from meshflow.workers import full_name
 

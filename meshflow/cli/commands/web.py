@@ -17,6 +17,7 @@ import click
 from meshflow.cli.base import _options, command, hint, load_config, mesh_options, open_reader
 from meshflow.cli.web_process import PORT, check_packages
 from meshflow.errors import UsageError
+from meshflow.system.platforms import IS_WINDOWS, NeedsLinux
 
 if TYPE_CHECKING:
     from meshflow.config.settings import WebSettings
@@ -43,6 +44,8 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
     By default, only this computer can open the page. If others can, it asks for a token. A --host needs a certificate;
     behind a proxy, which has its own, give --url.
     """
+    if IS_WINDOWS:  # Its workers inherit descriptors, and share one connection of ssh.
+        raise NeedsLinux("`meshflow web`")
     check_packages()
     import uvicorn
 

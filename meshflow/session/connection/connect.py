@@ -17,13 +17,18 @@ from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Destination, Member
-from meshflow.session.connection.mesh import Link, Mesh
+from meshflow.session.connection.mesh import Link, Mesh, NoMesh
+from meshflow.system.platforms import IS_LINUX, NeedsLinux, require_linux
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
     from meshflow.network.limits import TransportSettings
     from meshflow.session.connection.loop import ClientLoop
     from meshflow.store.base import Store
+
+
+class _NotOverSsh(NoMesh):
+    hint = ""
 
 
 def open_mesh(
@@ -60,6 +65,7 @@ def open_mesh(
         return ClientConnection(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
 
     def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
+        require_linux("AsyncClient")
         from meshflow.session.connection.loop import ClientLoop
 
         me = new_node_id(random.SystemRandom())
@@ -92,6 +98,8 @@ def _own_sources(
     mesh: MeshSettings, requested: str, environ: Mapping[str, str]
 ) -> tuple[Callable[[], list[str]], Callable[[], tuple[MeshKey, ...]]]:
     """The functions that return the current addresses and keys from the settings and files of this host."""
+    if not IS_LINUX:
+        raise _NotOverSsh(str(NeedsLinux("a mesh without ssh")))
     runtime = runtime_folder(mesh.name, environ)
     ring = KeyRing(runtime, state_path(mesh.name, environ), mesh.key_file)
     try:

@@ -21,7 +21,8 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.store.base import Store, perform_steps
-from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.memory_file import MemoryBuffer, MemoryFile, write_memory_file
+from meshflow.system.platforms import IS_LINUX
 from meshflow.values import handover
 from meshflow.values.transfer import Connection
 
@@ -71,8 +72,8 @@ class Fetcher:
         if (head := parts.parse_head(answer)) is None:
             return answer if isinstance(answer, bytes) else None
         try:
-            file = write_memory_file([])
-            return file if perform_steps(self._store, parts.read(run, head, file.append)) else None
+            file = _new_file()
+            return _content(file) if perform_steps(self._store, parts.read(run, head, file.append)) else None
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
 
@@ -81,7 +82,7 @@ class Fetcher:
         with ExitStack() as stack, suppress(Unreachable, PeerError):
             link, listener = stack.enter_context(closing(self._dial(member.destination))), None
             with suppress(OSError):  # Without the socket, the value arrives as from another host.
-                listener = stack.enter_context(handover.listen(link.me))
+                listener = stack.enter_context(handover.listen(link.me)) if IS_LINUX else None
             received_at = send_at = time.monotonic()
             while (now := time.monotonic()) - received_at < _SILENT_S:
                 if now >= send_at:
@@ -98,12 +99,20 @@ class Fetcher:
                         return received[1]
         return None
 
-    def _receive(self, address: str, answer: BlobAt) -> MemoryFile | None:
-        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
+    def _receive(self, address: str, answer: BlobAt) -> bytes | MemoryFile | None:
+        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError, ImportError):
             if answer.size_bytes:
-                file, at = write_memory_file([]), Address(parse_address(address).host, answer.port)
+                file, at = _new_file(), Address(parse_address(address).host, answer.port)
                 if self._tunnel is not None:
                     at = parse_address(stack.enter_context(closing(self._tunnel.forward(str(at)))).address)
                 Connection().receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)
-                return file
+                return _content(file)
         return None
+
+
+def _new_file() -> MemoryFile | MemoryBuffer:
+    return write_memory_file([]) if IS_LINUX else MemoryBuffer()
+
+
+def _content(file: MemoryFile | MemoryBuffer) -> bytes | MemoryFile:
+    return file.getvalue() if isinstance(file, MemoryBuffer) else file

@@ -190,6 +190,10 @@ class Mesh:
             self.close()  # The next request looks again.
             raise OutdatedNodes(self._upgrade_steps)
 
+    @property
+    def _is_over_ssh(self) -> bool:
+        return self._tunnel is not None
+
     def check_calls(self) -> None:
         """Raises:
         UsageError: no plain calls are made through this connection.

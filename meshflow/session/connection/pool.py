@@ -14,6 +14,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord
 from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.system.platforms import IS_LINUX
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -70,7 +71,7 @@ class Connections:
     def wait_in_loop(self, run: RunId) -> "Future[RunRecord] | None":
         """The record of a run as soon as it has ended, for threads without their own connection. None: this thread must
         subscribe itself."""
-        if self.current() is self.shared:
+        if IS_LINUX and self.current() is self.shared:
             with suppress(NoMesh):  # Subscriptions wait until there is a node again.
                 return self.loop().wait(run)
         return None

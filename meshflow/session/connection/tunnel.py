@@ -27,6 +27,7 @@ from meshflow.network.ssh import SshError, SshSession, check_host
 from meshflow.protocol.member import Destination, Endpoints
 from meshflow.protocol.messages import Message
 from meshflow.session.connection.mesh import Dial, Link, NoMesh
+from meshflow.system.platforms import IS_LINUX
 
 _RETRY_S = 2.0
 """The pause between two logins."""
@@ -59,6 +60,8 @@ class Port:
         """Accept no further connections. Those that exist continue."""
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
+        if not IS_LINUX:  # There, only this wakes the thread.
+            self._listener.close()
 
 
 class Tunnel:
