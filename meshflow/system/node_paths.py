@@ -15,7 +15,7 @@ if not TYPE_CHECKING:
     _LocalPath = type(Path())  # Python 3.11 has no other subclasses of `Path`.
 
 
-class NodePath(_LocalPath):  # type: ignore[misc, valid-type]
+class NodePath(_LocalPath):
     """What stands for a `PosixPath` on Windows. Its text has slashes, so it may become part of a command."""
 
     def __str__(self) -> str:

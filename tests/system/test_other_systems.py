@@ -198,7 +198,7 @@ def _survey(laptop: Laptop, lab1: Host) -> str:
 def test_a_retry_judges_files_where_they_are(laptop: Laptop, hosts: dict[str, Host]) -> None:
     folder = _survey(laptop, hosts["lab1"])
     assert f"{folder}/out/b.txt" in laptop.run("meshflow files")[0]
-    assert set(laptop.plan()) <= {"read_rows", "find_files"}
+    assert "nothing to retry" in laptop.run("meshflow retry @last", 2)[1]
 
     hosts["lab1"].run(f"sh -c 'echo bye >{folder}/note.txt; echo c >{folder}/raw/b.txt'")
     again = laptop.plan()

@@ -1,4 +1,4 @@
-"""A Python for Windows under Wine. `python -m tests.system.wine FOLDER` installs it, with micromamba and pip.
+"""A Python for Windows under Wine. `python -m tests.system.wine FOLDER` installs it, with micromamba, pip and ld.
 
 There is no OpenSSH for it, so its `ssh.exe` passes arguments and streams on to the `ssh` of a Linux host.
 """
@@ -40,7 +40,7 @@ os._exit(0)
 
 
 def install(folder: Path) -> None:
-    """Wine 8 cannot load cryptography, so large results come from the store."""
+    """cryptography needs a library that Wine 8 lacks; its one function has an older name."""
     python = folder / "python"
     create = ["micromamba", "create", "-y", "-p", python, "--platform", "win-64", "-c", "conda-forge"]
     subprocess.run([*create, "python=3.11"], check=True)
@@ -49,6 +49,9 @@ def install(folder: Path) -> None:
     wheels = ["--platform", "win_amd64", "--python-version", "3.11", "--only-binary", ":all:", "--no-compile"]
     target = ["--target", python / "Lib/site-packages"]
     subprocess.run([sys.executable, "-m", "pip", "install", *target, *wheels, *wanted], check=True)
+    (exports := folder / "exports.def").write_text("EXPORTS\nProcessPrng = advapi32.SystemFunction036\n")
+    link = ["ld", "-m", "i386pep", "--shared", "--entry", "0", "-o", python / "bcryptprimitives.dll", exports]
+    subprocess.run(link, check=True)
 
 
 @contextmanager

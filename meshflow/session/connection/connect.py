@@ -134,6 +134,8 @@ def _shared_addresses(state: Path) -> list[str]:
 def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -> "Store | None":
     """The store that a node started here would use. None: the store belongs to another host or is replicated, or it
     does not exist yet and `create` is false."""
+    if not IS_LINUX:
+        return None
     from meshflow.config.config import store_url
     from meshflow.network.folder import state_folder
     from meshflow.network.remote_host import is_added

@@ -100,7 +100,7 @@ class Fetcher:
         return None
 
     def _receive(self, address: str, answer: BlobAt) -> bytes | MemoryFile | None:
-        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError, ImportError):
+        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
             if answer.size_bytes:
                 file, at = _new_file(), Address(parse_address(address).host, answer.port)
                 if self._tunnel is not None:
