@@ -91,8 +91,7 @@ class Connection:
             piece, sealed = _buffers()
             for _, size, nonce in _pieces(size_bytes):
                 end = size + _TAG_BYTES
-                if peer.recv_into(sealed[:end], end, socket.MSG_WAITALL) < end:
-                    raise ConnectionResetError("the other end has closed the connection")
+                _fill(sealed[:end], peer)
                 try:
                     into.append(piece[: cipher.decrypt_into(nonce, sealed[:end], None, piece[:size])])
                 except InvalidTag as problem:
@@ -108,6 +107,14 @@ class Connection:
             peer.connect(place)
         if self._is_aborted:
             raise ConnectionAbortedError("the transfer was cut before it began")
+
+
+def _fill(buffer: memoryview, peer: socket.socket) -> None:
+    while buffer:  # Not every system waits for all.
+        count = peer.recv_into(buffer, len(buffer), socket.MSG_WAITALL)
+        if not count:
+            raise ConnectionResetError("the other end has closed the connection")
+        buffer = buffer[count:]
 
 
 def _set_timeouts(peer: socket.socket) -> None:
