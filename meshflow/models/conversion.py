@@ -84,8 +84,6 @@ def convert_to(value: object, kind: Any) -> Any:
     """
     if isinstance(value, str):
         return _parse(value, kind)
-    if isinstance(value, WindowsPath):
-        return NodePath(value)
     if type(value) not in _PLAIN or (isinstance(kind, type) and isinstance(value, kind)):
         return value
     if not _contains_record(kind):  # For these, msgspec ignores unknown fields.
@@ -405,4 +403,4 @@ def _decode_custom(kind: Any, value: object) -> Any:
         raise TypeError("no text can stand for one")  # The result would consist of letters.
     if not value:
         raise TypeError("expected a value, not an empty text")  # An empty path would be the current folder.
-    return NodePath(value) if IS_WINDOWS and kind is Path else kind(value)
+    return NodePath(value) if IS_WINDOWS and kind in (Path, WindowsPath) else kind(value)

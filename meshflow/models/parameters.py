@@ -14,6 +14,7 @@ from meshflow.config.yes_no import parse_bool
 from meshflow.errors import WorkflowArgumentError
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN
+from meshflow.system.node_paths import as_node_path
 
 _MAX_DEPTH = 16
 _NOT_PLAIN = {datetime, list, dict}
@@ -195,7 +196,7 @@ class Parameters(list[Option]):
         Raises:
             WorkflowArgumentError: a value, or a default, cannot be converted.
         """
-        return self._with_defaults(args, lambda option, value: option.convert(value))
+        return self._with_defaults(args, lambda option, value: as_node_path(option.convert(value)))
 
     def document(self, args: Mapping[str, Any]) -> dict[str, Any]:
         """The result of `consolidate` in the form of a document, in which `sample.name` is a field of `sample`.

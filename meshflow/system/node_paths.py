@@ -4,7 +4,7 @@ Invariant: no path of Windows becomes a relative one on a node, where it would n
 """
 
 import os
-from pathlib import Path, PosixPath, PureWindowsPath
+from pathlib import Path, PosixPath, PureWindowsPath, WindowsPath
 from typing import TYPE_CHECKING
 
 from meshflow.errors import UsageError
@@ -24,6 +24,11 @@ class NodePath(_LocalPath):
     def is_absolute(self) -> bool:
         """It needs no drive for this."""
         return bool(self.root)
+
+
+def as_node_path(value: object) -> object:
+    """An argument of a workflow, which means a file of the nodes if it is a path."""
+    return NodePath(value) if isinstance(value, WindowsPath) else value
 
 
 def with_slashes(path: str) -> str:

@@ -43,7 +43,7 @@ upper = ShellTask(
 
 @task
 def note(path):
-    return loud(path.read_text().strip()) + os.environ["SURVEY_MARK"]
+    return loud(Path(path).read_text().strip()) + os.environ["SURVEY_MARK"]
 
 
 @task
@@ -53,9 +53,9 @@ def report(text, rows, where):
 
 
 @workflow(volume=Volume("data", Path("FOLDER")))
-def survey(folder: Path):
+def survey(folder: Path, notes: Path = Path("FOLDER")):
     upper.map(find_files("raw/$sample.txt"))
-    return report(note(Path(f"{folder}/note.txt")), read_rows("samples.csv"), folder)
+    return report(note(f"{notes}/note.txt"), read_rows("samples.csv"), folder)
 '''
 
 PROGRAM = """
