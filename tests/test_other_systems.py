@@ -21,7 +21,7 @@ from pathlib import PureWindowsPath
 from click.testing import CliRunner
 
 import meshflow
-import meshflow.tasks, meshflow.models
+import meshflow.models, meshflow.tasks, meshflow.volumes
 from meshflow.cli.app import cli
 
 for package in (meshflow, meshflow.tasks, meshflow.models):
@@ -65,7 +65,9 @@ def test_no_command_ends_in_a_traceback(system: str, tmp_path: Path) -> None:
         assert text in found[line], line
 
 
-def test_a_path_with_a_drive_is_refused(tmp_path: Path) -> None:
+def test_paths_of_the_client_and_of_the_nodes_are_not_confused(tmp_path: Path) -> None:
     lines = ["meshflow.Volume('data', PureWindowsPath('C:/data'))", "meshflow.read_rows('D:/samples.csv')"]
-    found = _answers("win32", lines, tmp_path)
+    load = f"meshflow.volumes.load_file(meshflow.FileRef(meshflow.Volume('v', '{tmp_path}'), 'a', 'text', 1, ''))"
+    found = _answers("win32", [*lines, load], tmp_path)
+    assert "of the nodes; copy its files with scp" in found[load]
     assert all("is a path of this computer" in found[line] for line in lines)

@@ -22,6 +22,7 @@ from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import GetBlob, GetField, ListRuns, Pickled
 from meshflow.session.runs.logs import task_ends
 from meshflow.session.runs.summary import Summaries
+from meshflow.system.node_paths import with_slashes
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
@@ -155,7 +156,7 @@ class _FileQuery:
     def __init__(self, given: str) -> None:
         from meshflow.dependencies import states
 
-        self._pattern = os.path.normpath(given)
+        self._pattern = with_slashes(os.path.normpath(given))
         self._paths = {os.path.abspath(given), os.path.realpath(given)}
         self._states: dict[Kind, Collection[str]] = {}
         with suppress(OSError):

@@ -15,13 +15,14 @@ from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.system.platforms import IS_LINUX, IS_WINDOWS, NeedsLinux
 from meshflow.volumes import diversion, listing
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
 from meshflow.volumes.keys import RESERVED, is_outside, spelling_hint, without_caches
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.local_folder import LocalFolder, is_own_disk
-from meshflow.volumes.places import HOST
+from meshflow.volumes.places import HOST, folder_of
 from meshflow.volumes.volume import Volume
 
 StrPath = str | Path
@@ -57,6 +58,10 @@ class Connection:
         """Raises:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
+        if not IS_LINUX and (folder := folder_of(volume)) is not None:
+            raise VolumeFailed(f"volume {volume.name!r} is the folder {folder} of the nodes; copy its files with scp")
+        if IS_WINDOWS:
+            raise NeedsLinux(f"opening volume {volume.name!r}")
         self._volume = volume
         takes_no_notes = volume == HOST or diversion.volume is not None
         self._access = Access.READ if access is Access.FULL and takes_no_notes else access
