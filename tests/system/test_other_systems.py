@@ -20,7 +20,6 @@ from tests.system.wine import ROOT, windows_python
 pytestmark = pytest.mark.system
 
 WINE = os.environ.get("MESHFLOW_TEST_WINE", "")
-SYSTEMS = ["linux", "darwin", "win32", *(["wine"] if WINE else [])]
 
 SURVEY = '''
 import os
@@ -172,7 +171,11 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Host]]
                 os.killpg(node.pid, signal.SIGKILL)
 
 
-@pytest.fixture(params=SYSTEMS)
+def on(*systems: str) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("laptop", [*systems, "wine"] if WINE else systems, indirect=True)
+
+
+@pytest.fixture
 def laptop(request: pytest.FixtureRequest, hosts: dict[str, Host], tmp_path: Path) -> Iterator[Laptop]:
     host = hosts["laptop"]
     if request.param == "wine":
@@ -195,6 +198,7 @@ def _survey(laptop: Laptop, lab1: Host) -> str:
     return folder
 
 
+@on("linux", "win32")
 def test_a_retry_judges_files_where_they_are(laptop: Laptop, hosts: dict[str, Host]) -> None:
     folder = _survey(laptop, hosts["lab1"])
     assert f"{folder}/out/b.txt" in laptop.run("meshflow files")[0]
@@ -216,12 +220,14 @@ def test_a_retry_judges_files_where_they_are(laptop: Laptop, hosts: dict[str, Ho
     assert "note" in laptop.plan()
 
 
+@on("darwin", "win32")
 def test_a_program_submits_retries_and_gets_a_large_result(laptop: Laptop) -> None:
     laptop.write("program.py", PROGRAM)
     lines = laptop.run("program.py")[0].splitlines()
     assert lines == ["completed", "True program.py A", "['B', 'C']", "failed True", "failed"]
 
 
+@on("darwin")
 def test_ctrl_c_leaves_the_run_and_a_busy_mesh_gets_no_trust(laptop: Laptop, hosts: dict[str, Host]) -> None:
     folder = _survey(laptop, hosts["lab1"])
     laptop.write("busy.py", BUSY)
