@@ -70,7 +70,7 @@ def greedy(mesh: RealMesh, name: str) -> Path:
 def test_oversized_value_or_output_affects_only_its_task(limited: RealMesh) -> None:
     for name, sentence in (
         ("large", "its result has 15"),
-        ("starts", "the data has 150"),
+        ("starts", "the data for the dag has 150"),
     ):
         run = limited.submit(greedy(limited, name))
         assert finish(run) is State.FAILED
