@@ -231,15 +231,17 @@ def loads(data: bytes | memoryview, buffers: Sequence[Large] = ()) -> Any:
     return pickle.loads(data, buffers=buffers) if buffers else pickle.loads(data)
 
 
-def load_restricted(data: bytes) -> Any:
+def load_restricted(data: bytes, stand_ins: Mapping[tuple[str, str], object] | None = None) -> Any:
     """A date, a path or a number of Python itself, or a list of them. This is for programs that only display the
-    pickles of others, because any other pickle can run code.
+    pickles of others, because any other pickle can run code. `stand_ins` replace further names, by module and name.
 
     Raises:
         ValueError: it is something else.
     """
+    unpickler = _RestrictedUnpickler(io.BytesIO(data))
+    unpickler.stand_ins = stand_ins or {}
     try:
-        return _RestrictedUnpickler(io.BytesIO(data)).load()
+        return unpickler.load()
     except Exception as exc:  # Anything may come out of a pickle.
         raise ValueError(str(exc)) from None
 
@@ -532,7 +534,11 @@ class _Unpickler(pickle.Unpickler):
 
 
 class _RestrictedUnpickler(_Unpickler):
+    stand_ins: Mapping[tuple[str, str], object]
+
     def find_class(self, module: str, name: str) -> Any:
+        if (module, name) in self.stand_ins:
+            return self.stand_ins[module, name]
         if name not in _SAFE_GLOBALS.get(module.partition(".")[0], ()):
             raise pickle.UnpicklingError(name)
         return super().find_class(module, name)

@@ -1,5 +1,6 @@
 """Calls whose arguments are futures: when they are handed over, and with what."""
 
+import random
 import threading
 from collections import deque
 from collections.abc import Sequence
@@ -183,7 +184,9 @@ def test_typed_options_match_call_options_fields() -> None:
         (("x" * 5000,), {}, "..."),
     ],
 )
-def test_error_of_gather_names_its_call(calls: Calls, sender: FakeSender, arguments, keywords, shown) -> None:
+@pytest.mark.parametrize("seed", [1, None])
+def test_error_of_gather_names_its_call(calls: Calls, sender: FakeSender, arguments, keywords, shown, seed) -> None:
+    random.seed(seed)
     good, bad = submit(calls, 1), submit(calls, *arguments, **keywords)
     settle(sender.made[0], True, 1)
     settle(sender.made[1], False, ValueError("no peak"))
@@ -191,3 +194,14 @@ def test_error_of_gather_names_its_call(calls: Calls, sender: FakeSender, argume
         with pytest.raises(ValueError, match="no peak") as raised:
             gather(awaited)
         assert raised.value.__notes__ == [f"gathered at index {place} calls: {bad.call.function.name}({shown})"]
+
+
+def test_gather_raises_the_stop_iteration_of_a_call(calls: Calls, sender: FakeSender) -> None:
+    good, bad = submit(calls, 1), submit(calls, 2)
+    settle(sender.made[0], True, 1)
+    settle(sender.made[1], False, StopIteration())
+    with pytest.raises(StopIteration):
+        gather([good, bad])
+    with pytest.raises(StopIteration) as raised:
+        gather([bad])
+    assert not raised.value.__notes__

@@ -276,13 +276,12 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     _observe(awaited)
     for future in awaited:
         future.source._want()
+    failed = None
     try:
         async with aclosing(as_completed(awaited)) as completed:
             async for future in completed:
                 if not return_exceptions and (future.cancelled() or future.exception() is not None):
-                    if not future.cancelled() and (error := future.exception()) is not None:
-                        name_call(error, awaited, awaited.index(future))
-                    awaited = [future]
+                    failed, awaited = (awaited, awaited.index(future)), [future]
                     break
         if held := [future for future in awaited if future._is_held and future._held is not None]:
             await asyncio.gather(*held, return_exceptions=True)
@@ -290,7 +289,12 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         for future in awaited:
             future.cancel()
         raise
-    return rebuild(results_of(awaited, asyncio.CancelledError if return_exceptions else None))
+    try:
+        return rebuild(results_of(awaited, asyncio.CancelledError if return_exceptions else None))
+    except Exception as error:
+        if failed is not None:
+            name_call(error, *failed)
+        raise
 
 
 async def as_completed(

@@ -21,7 +21,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from concurrent import futures
 from contextlib import nullcontext, suppress
 from functools import lru_cache, partial
-from operator import methodcaller
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 from weakref import WeakSet
 
@@ -671,7 +670,8 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
         return [cancelled() if future.cancelled() else _result_or_error(future) for future in awaited]
     results: list[Any] = []
     try:
-        results += map(methodcaller("result"), awaited)
+        for future in awaited:  # Not `map`, which would take a call's StopIteration for the end.
+            results.append(future.result())  # noqa: PERF401
     except Exception as error:
         name_call(error, awaited, len(results))
         raise

@@ -7,6 +7,7 @@ from typing import Any
 from meshflow.core.caller.call_batches import Call
 from meshflow.labels import arguments_label
 from meshflow.pickling.pickler import load_restricted
+from meshflow.sources.state.call_settings import WITHOUT_STREAMS
 
 _START = "gathered at index"
 
@@ -14,16 +15,17 @@ _START = "gathered at index"
 def name_call(error: BaseException, awaited: Sequence[Any], place: int) -> None:
     """Add a note to the error of one of these futures. It replaces that of an earlier `gather`."""
     call = getattr(awaited[place], "call", None)
-    if len(awaited) > 1 and isinstance(call, Call):
+    if isinstance(call, Call) and (len(awaited) > 1 or hasattr(error, "__notes__")):
         note = f"{_START} {place} of {len(awaited)} calls: {call.function.name}({_arguments_of(call)})"
+        others = [each for each in getattr(error, "__notes__", ()) if _START not in each]
         with suppress(Exception):  # The error may be a frozen dataclass.
-            error.__notes__ = [*(each for each in getattr(error, "__notes__", ()) if _START not in each), note]
+            error.__notes__ = [*others, note] if len(awaited) > 1 else others
 
 
 def _arguments_of(call: Call) -> str:
     """Only small, plain ones are shown: unpickling others may run code."""
     with suppress(ValueError):
         if isinstance(call.data, bytes):
-            arguments, keywords = load_restricted(call.data)
+            arguments, keywords = load_restricted(call.data, WITHOUT_STREAMS)
             return arguments_label(arguments, keywords or {})
     return "..."

@@ -135,3 +135,7 @@ def numbered(keywords: Mapping[str, object] | None, numbers: Mapping[str, int]) 
 def _begin_streams(keywords: object, numbers: Mapping[str, int]) -> object:
     random_streams.begin(numbers, [*random_streams.code_streams])
     return keywords
+
+
+WITHOUT_STREAMS = {(_begin_streams.__module__, _begin_streams.__qualname__): lambda keywords, _: keywords}
+"""For a reader of arguments that only wants to see the keywords."""
