@@ -74,6 +74,16 @@ def test_a_task_that_fails_anywhere_has_each_attempt_on_another_host_and_blames_
     assert ([*starts(cluster).values()], problems(cluster, nodes)) == ([1] * hosts, [])
 
 
+def test_second_opinion_does_not_hide_the_first_error():
+    cluster, nodes = mesh(2)
+    errors = NO_FOLDER, "StepFailed: exit code 127; its last lines:\nsh: 1: sortt: not found"
+    for node, error in zip(nodes, errors, strict=True):
+        cluster.nodes[node].life.error = error
+    run = submit(cluster, 1, Program())
+    assert end_of(cluster, run) is State.FAILED
+    assert all(text in cluster.record(run).reason for text in (NO_FOLDER, "sortt: not found", "(before, on n"))
+
+
 @pytest.mark.parametrize(("count", "options"), [(1, {}), (3, {"at_most_once": True})])
 def test_there_is_no_second_opinion_on_one_host_or_for_a_task_that_may_run_once(count, options):
     cluster, nodes = mesh(count)

@@ -459,10 +459,11 @@ class DagOwner:
             end = out_of_memory_entry(end, self.fold, nodes)
         elif end.state is State.COMPLETED:
             self._setbacks.completed((end.task,), sender, now)
-        elif end.state is State.FAILED and self._setbacks.failed(
-            end.task, sender, end.reason, self._candidates(end.task)
-        ):
-            end = replace(end, retry=True, is_excused=True)
+        elif end.state is State.FAILED:
+            if self._setbacks.failed(end.task, sender, end.reason, self._candidates(end.task)):
+                end = replace(end, retry=True, is_excused=True)
+            elif not end.retry:
+                end = replace(end, reason=self._setbacks.with_first_cause(end.task, end.reason))
         self.blobs.freed = sender
         self._ranking.note_end(end)
         effects = self._end_attempt(end)

@@ -15,6 +15,7 @@ from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.restriction import Avoided
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.durations import kind_of_name
+from meshflow.core.run.outcome import with_note
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
 
@@ -73,6 +74,8 @@ class Setbacks:
         """Whether waiting tasks avoid other nodes now. The owner moves them, and resets this."""
         self._fold, self._dispatcher, self._blames = fold, dispatcher, blames
         self._tried: dict[int, dict[NodeId, None]] = {}
+        self._excused: dict[int, tuple[str, str]] = {}
+        """The node and the cause of each task's first failure, if that was excused."""
         self._failed: dict[str, dict[NodeId, dict[int, str]]] = {}
         """By kind and node, the failures that count against the node, each with its cause."""
         self._barred: dict[str, dict[NodeId, None]] = {}
@@ -109,8 +112,17 @@ class Setbacks:
             if len(failures[other]) < _IN_A_ROW:
                 self._clear(kind, other)
         if is_first and (refusal or (kind, node) not in self._proven):
-            failures.setdefault(node, {})[task] = (refusal or reason.partition("\n")[0])[:_MAX_CAUSE_LENGTH]
-        return self.leaves(task, node, candidates) and is_suspect
+            failures.setdefault(node, {})[task] = _cause(reason)
+        is_excused = self.leaves(task, node, candidates) and is_suspect
+        if is_excused and is_first:
+            self._excused[task] = self._dispatcher.name(node), _cause(reason)
+        return is_excused
+
+    def with_first_cause(self, task: int, reason: str) -> str:
+        """The reason of a failure that counts. An excused one may have shown the real mistake, and this one only what
+        another host lacks."""
+        node, cause = self._excused.pop(task, ("", ""))
+        return with_note(reason, f"before, on {node}: {cause}") if cause and cause != _cause(reason) else reason
 
     def leaves(self, task: int, node: NodeId, candidates: Sequence[NodeId]) -> bool:
         """The task has no luck on this node. Returns whether one of the `candidates` is on a host that it has not
@@ -128,6 +140,8 @@ class Setbacks:
             self._blames.withdraw(self._dispatcher.name(node), kind)
         if not self._failed and not self._tried:
             return
+        for task in tasks:
+            self._excused.pop(task, None)
         failures = self._failed.get(kind, {})
         failures.pop(node, None)
         self._clear(kind, node)
@@ -166,6 +180,10 @@ class Setbacks:
 
     def _kind(self, task: int) -> str:
         return self._fold.mapped_name(task) or kind_of_name(self._fold.tasks.names[task])
+
+
+def _cause(reason: str) -> str:
+    return (_refusal(reason) or reason.partition("\n")[0])[:_MAX_CAUSE_LENGTH]
 
 
 def _refusal(reason: str) -> str:
