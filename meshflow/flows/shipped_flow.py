@@ -5,12 +5,15 @@ depends on the arguments, which may be known only after the end of earlier flows
 called in the task that starts the flow.
 """
 
+import logging
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from meshflow.flows.flow_config import FlowConfig
 from meshflow.flows.outline import Outline
+from meshflow.interpreter.process_environment import REMOVED, package_variables
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Option, Parameters
@@ -25,6 +28,8 @@ from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.sources.script import current_folder
+
+_log = logging.getLogger(__name__)
 
 _DEFAULT_QUEUE = "task"
 _DIGESTED_FIELDS = TaskSpec._fields.index("follows") + 1
@@ -49,6 +54,7 @@ class ShippedFlow:
 
         Raises: as `pack_dag`.
         """
+        _warn_of_lost_state(workflow)
         dags = {
             name: dag if isinstance(dag, WorkflowFunction) else _pack_definition(workflow.name, dag)
             for name, dag in workflow.definitions.items()
@@ -154,6 +160,21 @@ class ShippedFlow:
         )
         specs = [task._replace(payload=digest) for task, digest in zip(dag.spec.tasks, digests, strict=True)]
         return replace(dag, spec=replace(dag.spec, tasks=tuple(specs)), payloads=payloads)
+
+
+def _warn_of_lost_state(workflow: Workflow) -> None:
+    if workflow.script is None:
+        return
+    variables = workflow.script.environment.items()
+    names = [name for name, text in variables if package_variables.get(os.fsencode(name)) != os.fsencode(text)]
+    with workflow.script.import_context():
+        lost = [*(name for name in names if name != REMOVED), *workflow.script.settings.values()]
+    if lost:
+        _log.warning(
+            "the script of %r sets %s, which the tasks of a flow or a registered workflow do not get; set this in the "
+            "tasks, or give them env=",
+            *(workflow.name, ", ".join(lost)),
+        )
 
 
 def _digested(task: TaskSpec) -> TaskSpec:
