@@ -2,10 +2,12 @@
 
 import bdb
 import cProfile
+import faulthandler
 import operator
 import os
 import pdb
 import pstats
+import re
 import reprlib
 import traceback
 from collections.abc import Iterator
@@ -26,7 +28,8 @@ from meshflow.passwords import hide_passwords
 from meshflow.session.runs.handle import RunHandle
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
-_PROFILE_LINES = 20
+_PROFILE_LINES = 30
+_IMPORTING = re.compile(r"importlib|<module>|builtins\.(exec|__import__|__build_class__)|\b(_imp|marshal)\.")
 
 
 def debug_here(
@@ -40,6 +43,8 @@ def debug_here(
         click.confirm(f"task {recorded.name!r} has at_most_once; run it again?", abort=True, err=True)
     code = "the current code" if recorded.is_edited else "the code of the run"
     hint(f"task {recorded.name!r} of run {recorded.run.id}, with {code}")
+    with suppress(OSError, ValueError):  # Its output may be no file.
+        faulthandler.enable()
     with replaying(recorded, hint) as replay:
         try:
             if has_shell(replay) and not profile:
@@ -69,8 +74,15 @@ def _examine(error: BaseException, replay: Replay, *, opens_debugger: bool) -> i
             with suppress(OSError):
                 os.chdir(replay.staging.top)
         hint("the debugger is at the error:  p NAME prints a value, u goes to the caller, h helps, q ends")
-        pdb.post_mortem(trace)
+        pdb.post_mortem(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
     return ExitCode.RUN_FAILED
+
+
+def _first_of_group(error: BaseException) -> BaseException:
+    """Where a group was raised, only its library can be seen."""
+    while isinstance(error, BaseExceptionGroup) and error.exceptions[0].__traceback__ is not None:
+        error = error.exceptions[0]
+    return error
 
 
 def _is_own(file: str) -> bool:
@@ -101,10 +113,16 @@ def _profiling(*, lists_functions: bool) -> Iterator[None]:
 
 
 def _print_functions(profiler: cProfile.Profile) -> None:
+    """Imports get one line, because their machinery would fill the list."""
     stats: dict[tuple[str, int, str], Any] = pstats.Stats(profiler).stats  # type: ignore[attr-defined]
-    rows = [(total, own, calls, *place) for place, (_, calls, own, total, _) in stats.items() if not _is_own(place[0])]
+    rows = []
+    for (file, line, name), (_, calls, own, total, _) in stats.items():
+        if name == "_find_and_load":
+            rows.append((total, total, calls, "(imports, which the other lines include)"))
+        elif not _is_own(file) and not _IMPORTING.search(f"{file} {name}"):
+            place = file.partition("-packages/")[2] or os.path.basename(file)
+            rows.append((total, own, calls, f"{name}  {place}:{line}" if line else name))
     click.echo(f"{'total s':>9}{'own s':>9}{'calls':>10}  function")
-    for total, own, calls, file, line, name in sorted(rows, reverse=True)[:_PROFILE_LINES]:
+    for total, own, calls, text in sorted(rows, reverse=True)[:_PROFILE_LINES]:
         if total >= 0.001:
-            place = f"  {os.path.basename(file)}:{line}" if line else ""
-            click.echo(f"{total:9.3f}{own:9.3f}{calls:10}  {name}{place}")
+            click.echo(f"{total:9.3f}{own:9.3f}{calls:10}  {text}")

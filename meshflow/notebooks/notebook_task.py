@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
@@ -32,6 +33,7 @@ from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import Variables
+from meshflow.volumes import diversion
 
 
 class NotebookTask(Step):
@@ -178,9 +180,10 @@ class NotebookTask(Step):
         with self._staged(data, files, report=output) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
+                is_diverted = diversion.volume is not None and (staged is None or os.path.isabs(output))
                 session = Session(
                     Path(folder),
-                    workspace / output,
+                    Path(folder, "executed") if is_diverted else workspace / output,
                     workspace,
                     self._kernel,
                     self._results,
@@ -194,6 +197,8 @@ class NotebookTask(Step):
                         data[name] = value
                 finally:
                     _save_excerpt(session.notebook, output, store, context)
+                    if is_diverted and diversion.volume is not None:
+                        shutil.copy(session.output, Path(diversion.volume.url, Path(output).name))
         return Action(data)
 
     def _execute(self, session: Session, stop: StopSignal | None, log: BinaryIO | None) -> dict[str, Any]:

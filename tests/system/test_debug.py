@@ -5,6 +5,7 @@ import os
 import random
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import traceback
@@ -327,3 +328,44 @@ def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:
     assert "`meshflow debug RUN TASK`" in calm.cli("explain", run.id).stdout
     code, output = typing(calm, "q\ny\n", "debug", run.id)
     assert (code, "Traceback" in output) == (130, False), output
+
+
+ODD = """
+import asyncio, ctypes
+from meshflow import task, workflow
+from meshflow.tasks import NotebookTask
+
+@task
+def crash():
+    ctypes.string_at(0)
+
+async def move(motor):
+    raise ValueError(motor)
+
+@task
+async def group():
+    async with asyncio.TaskGroup() as motors:
+        motors.create_task(move("theta"))
+
+@workflow
+def odd():
+    crash(), group(), NotebookTask("report", {notebook!r})()
+"""
+
+
+def test_crash_group_of_errors_and_notebook(calm: RealMesh, tmp_path: Path) -> None:
+    nbformat = pytest.importorskip("nbformat")
+    pytest.importorskip("ipykernel")
+    nbformat.write(nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell("1 / 0")]), tmp_path / "fit.ipynb")
+    run = failed(calm, "odd", ODD.format(notebook=str(tmp_path / "fit.ipynb")))
+    assert 'odd.py", line 8 in crash' in typing(calm, "", "debug", run.id, "crash")[1]
+    assert "'THETA'" in typing(calm, "p motor.upper()\n", "debug", run.id, "group")[1]
+
+    before = files_in(tmp_path)
+    assert tmp_path / "fit.out.ipynb" in before
+    code, output = typing(calm, "", "debug", run.id, "report")
+    assert (code, files_in(tmp_path)) == (3, before), output
+    (copy,) = (calm.work / "tmp").glob("meshflow-debug-*/saved/fit.out.ipynb")
+    assert str(copy.parent) in output
+    assert "ZeroDivisionError" in copy.read_text()
+    shutil.rmtree(calm.work / "tmp")

@@ -31,6 +31,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, value_of
+from meshflow.notebooks.notebook_task import NotebookTask
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_inline
 from meshflow.pickling import class_states, random_streams, run_data
@@ -155,7 +156,9 @@ def replaying(recorded: RecordedTask, tell: Tell) -> Iterator[Replay]:
         try:
             yield replay
         finally:
-            if replay.staging is not None:
+            if isinstance(replay.task, NotebookTask):
+                tell("to debug it, open its executed copy, which has the values of the task, in Jupyter")
+            elif replay.staging is not None:
                 replay.staging.remove_inputs()
 
 
