@@ -30,9 +30,12 @@ def test_lists_of_hosts(words, hosts) -> None:
 def test_file_of_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding) -> None:
     monkeypatch.chdir(tmp_path)
     for name in ("hosts.txt", "lab2"):
-        Path(name).write_bytes("lab2 slots=4\r\n\r\n# lab9\r\n lab[3-4] # old\r\nlab2\r\n".encode(encoding))
+        Path(name).write_bytes("lab2\r\n\r\n# lab9\r\n lab[3-4] # old\r\nlab2\r\n".encode(encoding))
     assert hosts_of(["hosts.txt"]) == hosts_of(["./lab2"]) == ("lab2", "lab3", "lab4")
     assert hosts_of(["lab2"]) == ("lab2",)
+    Path("hosts.txt").write_text("lab2 slots=4", encoding)
+    with pytest.raises(UsageError, match="has 'slots=4', but may only name hosts"):
+        hosts_of(["hosts.txt"])
 
 
 @pytest.mark.parametrize(

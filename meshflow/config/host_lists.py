@@ -33,12 +33,15 @@ def hosts_of(words: Iterable[str]) -> tuple[str, ...]:
 
 
 def _listed_in(file: str) -> str:
-    """Its words, without comments, and without those such as `slots=4`, which are for MPI."""
+    """Its words, without comments."""
     try:
         lines = read_text(Path(file)).splitlines()
     except (OSError, BadText) as problem:
         raise UsageError(f"the file of hosts {file!r} cannot be read: {problem}") from None
-    return ",".join(word for line in lines for word in line.partition("#")[0].split() if "=" not in word)
+    words = [word for line in lines for word in line.partition("#")[0].split()]
+    if setting := next((word for word in words if "=" in word), None):
+        raise UsageError(f"{file!r} has {setting!r}, but may only name hosts; give options such as --slots instead")
+    return ",".join(words)
 
 
 def _expanded(name: str) -> Iterator[str]:

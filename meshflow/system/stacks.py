@@ -10,9 +10,9 @@ import re
 import shutil
 import subprocess
 import sysconfig
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import dropwhile
+from itertools import dropwhile, islice
 from typing import Any
 
 from meshflow.system.process_tree import tree_of
@@ -23,46 +23,67 @@ LIMIT_S = 2.0
 _TRIES = 3
 """A reading fails if the stack changes meanwhile."""
 
-_MAX_PYTHONS, _MAX_THREADS, _MAX_FRAMES = 3, 4, 30
+_MAX_PYTHONS, _MAX_STACKS, _MAX_FRAMES = 3, 5, 30
 
 _RUNNER = "processes/runner/"
-_STANDARD = re.compile(r"<string>$|<frozen |.*/python3\.\d+t?/(?!site-packages/|dist-packages/)")
+_STANDARD = re.compile(r"<frozen |.*/python3\.\d+t?/(?!site-packages/|dist-packages/)")
 
 
 def stacks_of(root: int) -> str:
     """Those of a task process and of the Python programs below it, in the form of tracebacks, or why they cannot be
-    read. Empty: no code of the user runs in them."""
+    read. Equal ones are shown once. Empty: no code of the user runs in them."""
     pythons = [pid for pid in tree_of(root) if pid == root or _is_python(pid)][:_MAX_PYTHONS]
-    stacks = []
+    places: dict[str, list[str]] = {}
     for pid in pythons:
         try:
-            stacks += describe(_read(pid), "" if pid == root else f"process {pid}")
+            threads = _read(pid)
         except OSError as problem:
             if pid == root:
                 return f"its stack cannot be read: {problem}"
-    return "\n".join(stacks)
+            continue
+        for place, stack in describe(threads, "" if pid == root else f"process {pid}"):
+            places.setdefault(stack, []).append(place)
+    return "\n".join(f"{_title(each)}\n{stack}" for stack, each in islice(places.items(), _MAX_STACKS))
 
 
-def describe(threads: Sequence[Any], process: str = "") -> list[str]:
-    """The stacks of the threads that py-spy has found: the main one, then those that work."""
+def describe(threads: Sequence[Any], process: str = "") -> Iterator[tuple[str, str]]:
+    """The name and the stack of the threads that py-spy has found: the main one, and those that work or are in the
+    user's code. `process` is empty for the task process."""
     files = (frame["filename"] for thread in threads for frame in thread["frames"])
     package = next((file.rpartition(_RUNNER)[0] for file in files if _RUNNER in file), None)
 
     def is_prelude(frame: Any) -> bool:
         file = frame["filename"]
-        if process and file == "<string>":
-            return False
+        if file == "<string>":
+            return package is not None
         is_own = package is not None and file.startswith(package) and not file.startswith(f"{package}examples/")
         return is_own or bool(_STANDARD.match(file))
 
-    stacks = []
-    for thread in sorted(threads, key=lambda each: (each["thread_name"] != "MainThread", not each["active"])):
-        name = "" if len(threads) == 1 or thread["thread_name"] == "MainThread" else f"thread {thread['thread_name']}"
-        place = ", ".join(filter(None, (process, name)))
-        if frames := [*dropwhile(is_prelude, reversed(thread["frames"]))]:
-            title = f"Stack of {place}" if place else "Stack"
-            stacks.append("\n".join([f"{title} (most recent call last):", *_lines(frames)]))
-    return stacks[:_MAX_THREADS]
+    for thread in sorted(threads, key=lambda each: (not _is_main(each), not each["active"])):
+        whole = thread["frames"][::-1]
+        frames = [*dropwhile(is_prelude, whole)]
+        own = [not is_prelude(each) and "-packages/" not in each["filename"] for each in frames]
+        if not _is_main(thread) and not thread["active"] and not any(own):
+            continue
+        starts = [at for at, is_own in enumerate(own) if is_own and not (at and own[at - 1])]
+        if process and starts:  # A fork has the frames of its parent before its own, and a kernel those of Jupyter.
+            frames = frames[starts[-1] :]
+        lines = _lines(frames)
+        if _is_main(thread) and [each["name"].rpartition(".")[2] for each in whole[-2:]] == ["_run_once", "select"]:
+            lines.append("  [its event loop waits; which `await` this is cannot be seen from outside]")
+        name = "" if _is_main(thread) or len(threads) == 1 else f"thread {thread['thread_name']}"
+        if lines:
+            yield ", ".join(filter(None, (process, name))), "\n".join(lines)
+
+
+def _is_main(thread: Any) -> bool:
+    return bool(thread["thread_name"] == "MainThread" or thread["os_thread_id"] == thread["pid"])
+
+
+def _title(places: Sequence[str]) -> str:
+    of = f" of {places[0]}" if places[0] else ""
+    more = f" and {len(places) - 1} more" if len(places) > 1 else ""
+    return f"Stack{of}{more} (most recent call last):"
 
 
 def _lines(frames: Sequence[Any]) -> list[str]:

@@ -11,6 +11,8 @@ from meshflow.jsonable import Table, fields_of, labels, table_of
 from meshflow.protocol.records import State
 from meshflow.views.run import TaskView
 
+_GONE = "completed whose value is missing"
+
 
 class Row(NamedTuple):
     """One instance of a mapped task."""
@@ -32,9 +34,14 @@ def row_of(instance: TaskView, value: Any = None, problem: str = "") -> Row:
     return Row(instance.name, instance.label, instance.state._value_, value, problem.partition("\n")[0])
 
 
+def is_unread(row: Row) -> bool:
+    """Whether it has completed, but its value was not kept, or cannot be read here."""
+    return bool(row.error) and row.state == "completed"
+
+
 def tally(rows: Sequence[Row]) -> str:
     """How many rows are in each state: `60 rows: 59 completed, 1 failed`."""
-    states = Counter("unreadable" if row.error and row.state == "completed" else row.state for row in rows)
+    states = Counter(_GONE if is_unread(row) else row.state for row in rows)
     counts = ", ".join(f"{count:,} {state}" for state, count in states.most_common())
     return f"{len(rows):,} {'row' if len(rows) == 1 else 'rows'}" + (counts and f": {counts}")
 

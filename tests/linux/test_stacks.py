@@ -1,41 +1,67 @@
 """Which frames of a process are shown."""
 
 import os
+import re
 
 import pytest
 
 from meshflow.system import stacks
 
 RUNNER = ["<string>", "/v/meshflow/processes/runner/runner.py", "/usr/lib/python3.11/contextlib.py"]
+INSTALLED = "/usr/lib/python3.11/site-packages"
 THREAD = ["/usr/lib/python3.11/threading.py"]
 
 
 def thread(name, files, *, active=False):
-    frames = [{"filename": file, "line": 1, "name": "f"} for file in reversed(files)]
-    return {"thread_name": name, "active": active, "frames": frames}
+    places = (each.partition(":") for each in reversed(files))
+    frames = [{"filename": file, "line": 1, "name": function or "f"} for file, _, function in places]
+    return {"thread_name": name, "active": active, "frames": frames, "pid": 7, "os_thread_id": None}
+
+
+def shown(threads, process=""):
+    return {place: re.findall(r"(\w+)\.py|\[", stack) for place, stack in stacks.describe(threads, process)}
 
 
 def test_stacks_begin_with_the_users_code_and_idle_threads_are_left_out() -> None:
     threads = [
-        thread("idle", [*THREAD, "/usr/lib/python3.11/concurrent/futures/thread.py"]),
+        thread("monitor", [*THREAD, f"{INSTALLED}/tqdm.py"]),
         thread("meshflow-answers", [*THREAD, "/v/meshflow/processes/runner/node_link.py"]),
-        thread("reader", [*THREAD, "/usr/lib/python3.11/site-packages/h5py/a.py"], active=True),
+        thread("motor", [*THREAD, "/lab/motor.py"]),
+        thread("reader", [*THREAD, f"{INSTALLED}/h5py.py"], active=True),
         thread("MainThread", [*RUNNER, "/home/meshflow/tasks/fit.py", *THREAD]),
     ]
-    assert "\n".join(stacks.describe(threads)).splitlines() == [
-        "Stack (most recent call last):",
-        '  File "/home/meshflow/tasks/fit.py", line 1, in f',
-        '  File "/usr/lib/python3.11/threading.py", line 1, in f',
-        "Stack of thread reader (most recent call last):",
-        '  File "/usr/lib/python3.11/site-packages/h5py/a.py", line 1, in f',
+    assert [*shown(threads).items()] == [
+        ("", ["fit", "threading"]),
+        ("thread reader", ["h5py"]),
+        ("thread motor", ["motor"]),
+    ]
+
+
+def test_fork_is_shown_without_the_frames_of_its_parent() -> None:
+    files = [*RUNNER, "/lab/scan.py", "/usr/lib/python3.11/pool.py", "/lab/work.py", "/lab/fit.py", *THREAD]
+    assert shown([thread("MainThread", files)], "process 8") == {"process 8": ["work", "fit", "threading"]}
+
+
+def test_waiting_event_loop_is_named() -> None:
+    loop = ["/usr/lib/python3.11/base_events.py:BaseEventLoop._run_once", "/usr/lib/python3.11/selectors.py:select"]
+    ((_, stack),) = stacks.describe([thread("MainThread", [*RUNNER, *loop])])
+    assert stack.startswith("  [its event loop waits")
+
+
+def test_equal_stacks_are_shown_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stacks, "tree_of", lambda root: [root])
+    monkeypatch.setattr(stacks, "_read", lambda _: [thread(name, [*THREAD, "/lab/motor.py"]) for name in "abc"])
+    assert stacks.stacks_of(7).splitlines() == [
+        "Stack of thread a and 2 more (most recent call last):",
+        '  File "/lab/motor.py", line 1, in f',
     ]
 
 
 def test_deep_stack_keeps_both_ends() -> None:
-    (stack,) = stacks.describe([thread("MainThread", [*RUNNER, *(f"/{depth}.py" for depth in range(900))])])
+    ((_, stack),) = stacks.describe([thread("MainThread", [*RUNNER, *(f"/{depth}.py" for depth in range(900))])])
     lines = stack.splitlines()
-    assert (len(lines), lines[16]) == (32, "  [870 more calls]")
-    assert '"/0.py"' in lines[1]
+    assert (len(lines), lines[15]) == (31, "  [870 more calls]")
+    assert '"/0.py"' in lines[0]
     assert '"/899.py"' in lines[-1]
 
 

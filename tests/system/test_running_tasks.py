@@ -40,6 +40,10 @@ def looked_at(kind: str, gate: str = ""):
     if kind == "command":
         program = "def spin():\\n    print('began', flush=True)\\n    while True: pass\\nspin()"
         return ShellTask("align", [[sys.executable, "-c", program]])()
+    if kind == "sleep":
+        return ShellTask("wait", "sleep 600", timeout=3)()
+    if kind == "half":
+        return measure.map([gate, "/no/such/folder/gate"])
     return parse()
 """
 
@@ -79,3 +83,19 @@ def test_timeout_keeps_the_stack_of_a_task_in_compiled_code(calm: RealMesh) -> N
     reason = run.explain("parse")
     assert reason.text.endswith("ran longer than its timeout of 3 s")
     assert [line.split()[-1] for line in reason.traceback.splitlines()] == ["last):", "parse", "backtrack", "match"]
+
+
+def test_timeout_of_a_command_names_its_programs(calm: RealMesh) -> None:
+    run = calm.submit(calm.write("looked_at.py", SCRIPT), {"kind": "sleep"})
+    assert finish(run) is State.FAILED
+    assert run.explain("wait").traceback == "Its programs: sleep"
+
+
+def test_run_that_keeps_going_explains_its_failures_so_far(calm: RealMesh, tmp_path) -> None:
+    gate = tmp_path / "gate"
+    run = calm.client().submit(calm.write("looked_at.py", SCRIPT), {"kind": "half", "gate": str(gate)}, keep_going=True)
+    eventually(lambda: printed(run), "one row waits")
+    (failed,) = eventually(lambda: [each for each in run.explain().because if each.code == "failed"], "it is told")
+    assert "FileNotFoundError" in failed.text
+    gate.write_text("go")
+    assert finish(run) is State.FAILED

@@ -118,7 +118,7 @@ def _show_what_is_there(
 def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output: str) -> None:
     from meshflow.session.runs.exports import format_of
     from meshflow.session.runs.rows import in_format
-    from meshflow.views.rows import for_people, tally
+    from meshflow.views.rows import for_people, is_unread, tally
 
     for key in keys:
         rows = [row if row.value is None else row._replace(value=_entry(row.value, key)) for row in rows]
@@ -131,6 +131,8 @@ def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output
     if output == "text":
         failed = [f"{row.task} {row.input}".strip() for row in rows if row.state == "failed"]
         hint(tally(rows) + (f"; failed: {list_names(failed, _MAX_NAMED)}" if failed else ""))
+        if unread := next(filter(is_unread, rows), None):
+            hint(f"warning: {unread.error}")
 
 
 def _entry(value: Any, key: str) -> Any:

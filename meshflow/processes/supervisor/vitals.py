@@ -23,8 +23,13 @@ _KIB = 1024
 
 
 def read_stack(pid: int, then: Callable[[str], object]) -> None:
-    """Call `then` once in this event loop, soon, with the stack of a process."""
-    _aside(lambda: stacks.stacks_of(pid), "", then)
+    """Call `then` once in this event loop, soon, with the stack of a process and the names of its programs."""
+
+    def describe() -> str:
+        programs = ", ".join(_programs(pid))
+        return "\n".join(filter(None, (stacks.stacks_of(pid), programs and f"Its programs: {programs}")))
+
+    _aside(describe, "", then)
 
 
 def read_vitals(number: int, pid: int, then: Callable[[Vitals], object]) -> None:
@@ -40,9 +45,12 @@ def _vitals(number: int, pid: int) -> Vitals:
     tree = process_tree.tree_of(pid)
     cpus = max(0.0, sum(map(process_tree.cpu_s, tree)) - before_s) / (time.monotonic() - began_at)
     memory_bytes = sum(read_numbers(f"/proc/{each}", "smaps_rollup").get("Pss:", 0) for each in tree) * _KIB
-    names = Counter(read(f"/proc/{each}", "comm").strip() for each in tree[1:])
-    programs = [name if count == 1 else f"{count} {name}" for name, count in names.items() if name]
-    return Vitals(number, pid, memory_bytes, round(cpus, 2), tuple(programs[:_MAX_PROGRAMS]), stack)
+    return Vitals(number, pid, memory_bytes, round(cpus, 2), _programs(pid), stack)
+
+
+def _programs(pid: int) -> tuple[str, ...]:
+    names = Counter(read(f"/proc/{each}", "comm").strip() for each in process_tree.tree_of(pid)[1:])
+    return tuple(name if count == 1 else f"{name} ({count})" for name, count in names.items() if name)[:_MAX_PROGRAMS]
 
 
 def _aside(work: Callable[[], T], late: T, then: Callable[[T], object]) -> None:

@@ -23,6 +23,7 @@ from meshflow.core.reasons import (
     of_store,
     of_task,
     of_waiting,
+    subject_of,
     within,
     within_limits,
 )
@@ -110,22 +111,7 @@ def explain_run(
         return of_store(f"run of {run.name!r}", store_error_of(reports, problem))
     if task is None:
         reason = of_run(view, nodes, time.time(), store_error_of(reports))
-        if with_output and view.state.is_final and reason.because:
-            causes = zip(reason.because, failures(view.dags), strict=True)
-            reason = replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
-        elif with_output and view.state.is_final:
-            reason = replace(reason, traceback=view.reason.partition("\n")[2])
-        if with_output:
-            misfits = dict.fromkeys(text for dag in view.dags.values() for text in dag.misfits)
-            problems = () if view.state.is_final else hindered_nodes(reports)
-            sentences = (
-                *notes.sentences(view.notes),
-                *misfits,
-                *(each.text for each in problems if each.code != "failing_node"),
-            )
-            said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
-            reason = replace(reason, because=(*reason.because, *said))
-        return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
+        return _in_detail(run, view, reason, reports) if with_output else reason
     finder = finder or TaskFinder(view)
 
     def explain_task(dag: DagView, place: int) -> Reason:
@@ -152,6 +138,25 @@ def explain_run(
             return explain_run(flow, reports, inner, with_output=with_output)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
+
+
+def _in_detail(run: "RunHandle", view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> Reason:
+    """The reason of a whole run, with its failed tasks and its notes."""
+    failed = failures(view.dags)
+    if view.state.is_final and reason.because:
+        causes = zip(reason.because, failed, strict=True)
+        reason = replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
+    elif view.state.is_final:
+        reason = replace(reason, traceback=view.reason.partition("\n")[2])
+    elif reason.code != "store_unreachable":
+        so_far = (of_task(each, (), subject_of(each, dag if len(view.dags) > 1 else "")) for dag, each in failed)
+        reason = replace(reason, because=(*reason.because, *so_far))
+    misfits = (text for dag in view.dags.values() for text in dag.misfits)
+    problems = () if view.state.is_final else hindered_nodes(reports)
+    sentences = *notes.sentences(view.notes), *misfits, *(each.text for each in problems if each.code != "failing_node")
+    said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
+    reason = replace(reason, because=(*reason.because, *said))
+    return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks])
 
 
 def explain_with_processes(run: "RunHandle", mesh: Mesh, task: str | None) -> Reason:
