@@ -1,6 +1,7 @@
 """The result of `meshflow run`, whose store is removed at the end of the command.
 
-Invariant: a result is printed whole, or it is written to a file. Only the rows of steps are left out, if nothing ran.
+Invariant: a result is printed whole, or it is written to a file. Only rows of steps that the cache keeps are left
+out: if nothing ran, or if they repeat the lists of groups.
 """
 
 import os
@@ -24,6 +25,7 @@ from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
 from meshflow.views.rows import for_people, row_of
 from meshflow.views.work import work_of
+from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs
 
@@ -54,17 +56,20 @@ def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: 
 
 def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> bool:
     missing: list[str] = []
-    is_brief = output == "text" and path is None and work_of(view).is_needless
+    made: list[FileRef] = []
+    is_printed = output == "text" and path is None
     with redirect_output():  # Modules of users may print when they are imported.
-        results = final_results(run, view, missing, with_rows=not is_brief)
+        results = final_results(run, view, missing, made=made if is_printed else None)
     if missing:
         more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
         hint(f"warning: the large result of {missing[0]}{more} was not kept; persist=True on a task keeps it")
     is_complete = view.is_whole
     if path is not None and view.state is State.COMPLETED and not is_complete:
         hint(f"note: {path} was not written, because --only has left out tasks")
-    if output == "text" and not is_brief:
-        _list_files(results)
+    if output == "text" and not (is_printed and work_of(view).is_needless):
+        _list_files(results, made)
+        if made:
+            hint("for the rows with these files, add -O rows.csv")
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1
     value = next(iter(results.values())) if is_single else nonempty
@@ -102,11 +107,10 @@ def _is_empty(value: Any) -> bool:
     return isinstance(value, MultiTaskData) and not user_data(value)
 
 
-def _list_files(results: Mapping[str, Any]) -> None:
+def _list_files(results: Mapping[str, Any], made: list[FileRef]) -> None:
     steps = [each for each in results.values() if isinstance(each, MultiTaskData)]
-    files = {
-        f"{file.volume.url.rstrip('/')}/{key}": 0 for each in steps for key, file in find_outputs(each, ALL)[0].items()
-    }
+    found = [*made, *(file for each in steps for file in find_outputs(each, ALL)[0].values())]
+    files = dict.fromkeys(f"{file.volume.url.rstrip('/')}/{file.key}" for file in found)
     for place in list(files)[:_MAX_NAMED_FILES]:
         hint(f"made {place}")
     if len(files) > _MAX_NAMED_FILES:

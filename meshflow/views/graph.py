@@ -141,14 +141,18 @@ def draw_dag(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
 
 
 @rarely_collected
-def critical_tasks(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
+def critical_tasks(spec: DagSpec, tasks: Sequence[TaskView], now: float | None = None) -> set[int]:
     """The tasks and instances that determine the duration of the dag, as far as it has run; none before that. Each
     lasts from its first start to its last end, with the waits between its attempts. A mapped task is among them
-    if one of its instances is."""
+    if one of its instances is. Its split takes no time: no view shows it, so it must not displace a row.
+    Running tasks last until `now`."""
     took = []
     for task in tasks:
-        start, end = task.first_started_at or task.started_at, task.ended_at
-        took.append(end - start if start is not None and end is not None and end > start else 0.0)
+        start, end = task.first_started_at or task.started_at, now if task.state is State.RUNNING else task.ended_at
+        if task.instances or start is None or end is None:
+            took.append(0.0)
+        else:
+            took.append(end - start if end > start else 0.0)
     path = set(critical_path(spec, took, tasks)) if any(took) else set()
     declared = enumerate(tasks[: len(spec.tasks)])
     return path | {place for place, task in declared if task.instances and not path.isdisjoint(task.instances)}

@@ -156,8 +156,11 @@ class _Writer:
 
     def _table(self, table: Table, width: float, label_count: int) -> list[str]:
         """The first `label_count` columns name the rows."""
-        gap = ["..."] * len(table.columns[0] if table.columns else ())
-        values = [self._shortened(column, "...") for column in self._shortened(table.columns, gap, 2)]
+        gap, places = ["..."] * len(table.columns[0] if table.columns else ()), self._shown_rows(table)
+        values = [
+            ["..." if place is None else column[place] for place in places]
+            for column in self._shortened(table.columns, gap, 2)
+        ]
         heads = [[self.cell(name)] for name in self._shortened(table.names, "...", 2)] or [[]] * len(values)
         columns = [[*head, *map(self._table_cell, column)] for head, column in zip(heads, values, strict=True)]
         rounded = []
@@ -169,11 +172,29 @@ class _Writer:
                     rounded.append(head)
         self.is_whole &= not rounded
         blocks = _blocks(columns, width, label_count) if self._is_terminal else [columns]
-        lines = [line for block in blocks for line in ("", *_aligned(block))][1:]
+        lines = _aligned(blocks[0])
+        for block in blocks[1:]:
+            lines += ["", *_aligned(_without_empty_rows(block, label_count))]
         if rounded:
             names = ", ".join(name for head in rounded for name in head)
             lines.append(f"rounded to {_DIGITS} digits" + (names and f": {names}"))
         return [part for line in lines for part in _wrapped(line, width)]
+
+    def _shown_rows(self, table: Table) -> Sequence[int | None]:
+        """Their places; None is a gap. The first rows whose state is `failed` are among them."""
+        count = len(table.columns[0]) if table.columns else 0
+        ends: Sequence[int | None] = self._shortened(range(count), None)
+        if count <= self._most or "state" not in table.names:
+            return ends
+        states = table.columns[table.names.index("state")]
+        failed = (place for place, state in enumerate(states) if isinstance(state, str) and state == "failed")
+        kept = {place for place in ends if place is not None} | {*itertools.islice(failed, self._ends)}
+        places: list[int | None] = []
+        for place in sorted(kept):
+            if place and place - 1 not in kept:
+                places.append(None)
+            places.append(place)
+        return places
 
     def _table_cell(self, value: Any) -> str:
         if self._is_large_array(value):
@@ -277,9 +298,17 @@ def _blocks(columns: list[list[str]], width: float, label_count: int) -> list[li
     blocks = [columns[:1]]
     for place, column in enumerate(columns[1:], 1):
         if _total([*blocks[-1], column]) > width:
-            blocks.append([*first] if place >= label_count and _total([*first, column]) <= width else [])
+            has_room = _total([*first, column]) <= width or _total(first) <= width / 2
+            blocks.append([*first] if place >= label_count and has_room else [])
         blocks[-1].append(column)
     return blocks
+
+
+def _without_empty_rows(block: list[list[str]], label_count: int) -> list[list[str]]:
+    """A continued table needs no line that only names a row, such as one without an error."""
+    cells = block[label_count:] or block
+    is_filled = [any(row) for row in zip(*cells, strict=True)]
+    return [[*itertools.compress(column, is_filled)] for column in block]
 
 
 def _total(columns: Sequence[Sequence[str]]) -> int:

@@ -90,7 +90,10 @@ def _scale(shown: Any, low: float, high: float, array: Any) -> tuple[float, floa
     """The values of black and of white. Colours keep their usual scales."""
     if array.ndim == 3:
         return (0, 1) if 0 <= low <= high <= 1 else (0, 255) if 0 <= low <= high <= 255 else (low, high)
-    black, white = sys.modules["numpy"].percentile(shown, _PERCENTILES, method="nearest")
+    numpy = sys.modules["numpy"]
+    if array.dtype.kind in "iu" and low < high == float(numpy.iinfo(array.dtype).max):
+        shown = shown[shown < high]  # Detectors mark their gaps and bad pixels with this number.
+    black, white = numpy.percentile(shown, _PERCENTILES, method="nearest")
     return (black, white) if black < white else (low, high)
 
 

@@ -31,7 +31,8 @@ from meshflow.web.frames import frame_of, is_frame
 
 Part = dict[str, Any]
 """Has `name` and `form`. The form `text` has `text`, `code` too, `picture` has `url`, and `table` has `columns`, `rows`
-and `total`. `downloads` lists the files with its whole value, and `caption` stands below it."""
+and `total`. `downloads` lists the files with its whole value, and `caption` stands below it. The table of a map has
+`tasks` and `errors`, with an item for each row."""
 
 MAX_BYTES = 4 * 1024 * 1024
 """Larger pictures and files are only named."""
@@ -43,6 +44,7 @@ _MAX_PARTS = 50
 _MAX_ROW_PARTS = 24
 _MAX_CHARS = 20_000
 _MAX_CELL_CHARS = 200
+_MAX_ERROR_CHARS = 400
 _MAX_DEPTH = 4
 _MAX_OPENED_BYTES = 256 * 1024
 """Larger values are shortened by their own libraries."""
@@ -119,7 +121,9 @@ def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Lin
     cells = for_people(lines)
     table = _rows("", [*cells[0]], [[*line.values()] for line in cells], total)
     rest = [text_part(f"and {left_out} more; choose a row to see its value")] if left_out else []
-    return [table | {"tasks": [row.task for row in rows]}, *parts, *rest]
+    table["tasks"] = [line["task"] for line in cells]
+    table["errors"] = [_truncate(line.get("error", ""), _MAX_ERROR_CHARS) for line in cells]
+    return [table, *parts, *rest]
 
 
 def inner_value(value: Any, at: Sequence[int]) -> tuple[Any, str]:

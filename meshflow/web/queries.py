@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, islice, takewhile
 from operator import attrgetter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from meshflow.client.documents import (
     Document,
@@ -33,6 +33,7 @@ from meshflow.client.documents import (
 from meshflow.client.pools import pools_of
 from meshflow.client.run_search import all_runs
 from meshflow.core.dispatch.dispatch import plain_queue
+from meshflow.core.reasons import failures
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
@@ -241,6 +242,7 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content = view_document(view, with_tasks=False)
         content["explanation"] = reason_document(explain_run(cached.run, reports, view=view))
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
+        content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
             del dag["tasks"]
@@ -248,6 +250,13 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
 
     with context.views.open(request.path_params["run"]) as cached:
         return cached.memoize("run", make)
+
+
+def _first_failure(view: "RunView") -> Document | None:
+    """The task that the explanation of an ended run names first."""
+    for name, failed in failures(view.dags):
+        return task_document(view.dags[name], cast("TaskView", failed))
+    return None
 
 
 def tasks(context: QueryContext, request: QueryRequest) -> Document:
@@ -378,7 +387,8 @@ def _use(
 def _critical_tasks(view: "RunView") -> set[tuple[str, str]]:
     """The dag runs and names of the tasks and instances on the critical paths."""
     defined = [(dag, dag.spec) for dag in view.dags.values() if dag.spec is not None]
-    return {(dag.name, dag.tasks[place].name) for dag, spec in defined for place in critical_tasks(spec, dag.tasks)}
+    paths = [(dag, critical_tasks(spec, dag.tasks, time.time())) for dag, spec in defined]
+    return {(dag.name, dag.tasks[place].name) for dag, path in paths for place in path}
 
 
 def _span(span: Span, end: float, critical: Collection[tuple[str, str]]) -> Document:

@@ -44,6 +44,18 @@ def test_kept_steps_print_no_rows_but_their_own_results(mesh: RealMesh, tmp_path
     assert mesh.cli("run", "pipe.py", "measures=true").stdout.split() == ["measure", "size", "3"]
 
 
+def test_a_step_behind_a_group_prints_its_files_and_not_the_lists(mesh: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "raw").mkdir()
+    for name in "ab":
+        (tmp_path / f"raw/{name}.txt").write_text("123")
+    join = 'ShellTask("join", "cat $out > $all", inputs=["$out"], outputs={"all": "all/$k.txt"}, cache=True)'
+    rows = 'copy.map(find_files("raw/$n.txt"))'
+    script = PIPE.replace(rows, f'{join}.map(copy.map([dict(n=n, k="x") for n in "ab"]).group("k"))')
+    mesh.write("joined.py", script.replace("FOLDER", repr(str(tmp_path))))
+    run = mesh.cli("run", "joined.py")
+    assert (run.stdout, re.findall("^made (.*)", run.stderr, re.M)) == ("", [f"{tmp_path}/all/x.txt"]), run.stderr
+
+
 def test_partial_run_does_not_replace_the_table_of_all_rows(mesh: RealMesh, tmp_path: Path) -> None:
     mesh.write(
         "fits.py",

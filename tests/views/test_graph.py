@@ -62,3 +62,14 @@ def test_the_critical_path_leads_from_a_row_to_the_rows_that_wait_for_it() -> No
     assert critical_tasks(spec, two_maps({"read": [[1], [0]]})) == {0, 1, 3, 4}
     assert critical_tasks(spec, two_maps({"read": [[0], [0, 1]]})) == {0, 1, 2, 4}
     assert critical_tasks(spec, two_maps(None)) == {0, 1, 3, 4}
+
+
+def test_a_slow_split_does_not_take_the_place_of_the_row_before() -> None:
+    tasks = two_maps({"read": None})
+    tasks[1].started_at, tasks[1].ended_at = 1.0, 1.5
+    assert critical_tasks(dag("read fit", "read>fit"), tasks) == {0, 1, 2, 4}
+
+
+def test_a_running_task_lasts_until_now() -> None:
+    tasks = [TaskView("a", started_at=1.0, ended_at=17.0), TaskView("b", state=State.RUNNING, started_at=1.0)]
+    assert [critical_tasks(dag("a b", ""), tasks, now) for now in (10.0, 45.0)] == [{0}, {1}]

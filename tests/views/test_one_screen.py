@@ -44,3 +44,11 @@ def test_what_fits_is_whole(value: object) -> None:
 def test_a_dataframe_says_how_many_rows_it_has() -> None:
     frame = pytest.importorskip("pandas").DataFrame({"a": range(10_000), "b": 0.5})
     assert as_text(frame, 100, 40).text.split("\n")[-2:] == ["9999  0.5", "10,000 rows x 2 columns"]
+
+
+def test_failed_rows_stay_on_the_screen_with_their_names() -> None:
+    rows = [{"task": f"fit[{number}]", "state": "completed", "centre": 0.5, "error": ""} for number in range(60)]
+    rows[17] |= {"state": "failed", "centre": "", "error": "ValueError: " + "no peak " * 12}
+    lines = as_text(rows, 80, 30).text.splitlines()
+    assert [line.split()[1] for line in lines if line.startswith("fit[17]")] == ["failed", "ValueError:"]
+    assert sum(line.startswith("fit[0]") for line in lines) == 1

@@ -260,7 +260,8 @@ def test_many_tasks_are_folded_and_paginated(page: Page, wide: RunHandle) -> Non
     page.get_by_label("State").select_option("failed")
     expect(page.locator("tbody tr")).to_have_count(1)
     page.get_by_role("cell", name="failed").click()
-    expect(panel(page, EVIL)).to_contain_text("ValueError: the last one")
+    expect(panel(page, EVIL)).to_contain_text(f"meshflow debug {wide.id[:8]} '{EVIL}'")
+    assert page.locator(".side").inner_text().count("ValueError: the last one") == 1
 
 
 def test_the_report_of_many_tasks_has_the_failure(page: Page, mesh: RealMesh, wide: RunHandle) -> None:
@@ -459,3 +460,38 @@ def test_large_integers_keep_their_digits_in_the_form_the_page_and_the_report(
     download.value.save_as(file := tmp_path / "report.html")
     page.goto(file.as_uri())
     expect(panel(page, "Arguments")).to_contain_text(expected)
+
+
+RINGS = """
+from meshflow import task, workflow
+
+@task
+def load(row):
+    return bytes(70_000)
+
+@task
+def fit(frame, row):
+    if row["sample"] == 17:
+        raise ValueError("array must not contain infs or NaNs, " * 3 + "but it " + "does")
+    return {"centre": 50 + row["sample"] / 7, "height": 1 / 7, "width": 1 / 3}
+
+@workflow
+def rings():
+    rows = [{"sample": number, "file": f"/srv/detector/raw/2024/S{number}.h5"} for number in range(20)]
+    fit.map(load.map(rows), rows)
+"""
+
+
+def test_a_failed_row_is_in_view_and_nothing_is_shown_twice(page: Page, mesh: RealMesh) -> None:
+    run = mesh.client().submit(mesh.write("rings.py", RINGS), keep_going=True)
+    assert finish(run) is State.FAILED
+    page.set_viewport_size({"width": 1400, "height": 900})
+    page.goto(f"#/runs/{run.id}?show=results")
+    expect(panel(page, "First failure")).to_contain_text(f"meshflow debug {run.id[:8]} 'fit[17]'")
+    assert page.locator(".side").inner_text().count("but it does") == 1
+    fits, loads = page.locator(".made").nth(0), page.locator(".made").nth(1)
+    expect(fits.locator(".downloads a")).to_have_text(["csv", "xlsx", "json", "pkl"])
+    expect(fits.get_by_role("cell", name="but it does")).to_be_in_viewport(ratio=0.99)
+    expect(fits.get_by_role("cell", name="0.333333", exact=True).first).to_be_in_viewport(ratio=0.99)
+    expect(fits).to_contain_text("failed: fit[17]")
+    assert (loads.inner_text().count("persist=True"), "error" in loads.inner_text()) == (1, False)

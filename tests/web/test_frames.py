@@ -61,6 +61,13 @@ def test_a_hot_pixel_does_not_make_the_others_black() -> None:
     assert (pixels[50, 50], f"from 0 to {2**62 + 1}; black is 0, white 99" in caption) == (129, True)
 
 
+def test_the_gaps_of_a_detector_do_not_make_the_others_black() -> None:
+    array = np.tile(np.arange(100, dtype="uint32"), (100, 1))
+    array[:3] = 2**32 - 1
+    pixels, caption = drawn(array)
+    assert (pixels[50, 50], pixels[0, 0], "black is 0, white 99" in caption) == (129, 255, True)
+
+
 def test_colours_stay_as_they_are() -> None:
     array = np.random.default_rng(0).integers(10, 200, (16, 30, 3), "uint8")
     np.testing.assert_array_equal(drawn(array)[0], array)

@@ -11,6 +11,7 @@ from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
 from meshflow.packing.datasets import load_data
+from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected
@@ -19,6 +20,7 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
+from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs, outputs_of, without_files
@@ -119,26 +121,27 @@ def size_bytes(value: Any, depth: int = 3) -> int:
 
 @rarely_collected
 def final_results(
-    run: RunHandle, view: "RunView", missing: list[str] | None = None, *, with_rows: bool = True
+    run: RunHandle, view: "RunView", missing: list[str] | None = None, *, made: list[FileRef] | None = None
 ) -> dict[str, Any]:
     """By task, the result of each dag run, or those of its last tasks (`_final_tasks`). Tasks that have returned
     nothing are left out. Of a mapped task that has not completed, the completed instances are listed. The task of a
     flow stands for the results of that flow. `missing` gets the names of tasks whose large results were not kept.
-    Without `with_rows`, steps that return the rows with their files have empty data.
+    With `made`, steps that return the rows with their files add the files to it, and have empty data: if nothing ran,
+    or if the rows repeat the lists of groups, and the cache keeps them.
 
     Raises:
         MeshflowError: the result of a completed dag run is gone, or one cannot be unpickled here.
     """
     found: dict[str, Any] = {}
     for dag in view.dags.values():
-        read = _flow_results if run.record.has_parts else partial(_task_results, with_rows=with_rows)
+        read = _flow_results if run.record.has_parts else partial(_task_results, made=made)
         for name, value in read(run, view, dag, [] if missing is None else missing):
             found[name if len(view.dags) == 1 else f"{dag.name}/{name}"] = value
     return found
 
 
 def _task_results(
-    run: RunHandle, view: "RunView", dag: "DagView", missing: list[str], *, with_rows: bool
+    run: RunHandle, view: "RunView", dag: "DagView", missing: list[str], *, made: list[FileRef] | None
 ) -> Iterator[tuple[str, Any]]:
     tasks = [each for task in _final_tasks(dag) for each in _completed(dag, task)]
     names = {each.name for task in tasks for each in _instances(dag, task)}
@@ -149,6 +152,8 @@ def _task_results(
         else {}
     )
     persisted = {each.name for each in dag.spec.tasks if each.persist} if dag.spec and len(pickles) < len(names) else ()
+    is_needless = made is not None and work_of(view).is_needless
+    cached = set() if made is None else _cached_maps(dag)
     for task in tasks:
         own = [pickles.pop(each.name, None) for each in _instances(dag, task)]
         if any(each is None for each in own):
@@ -158,12 +163,33 @@ def _task_results(
                 raise NotFound(f"the result of task {task.name!r} of run {run.id} no longer exists")
             continue
         loaded = [loader.load(each) for each in own if each is not None]
-        if not with_rows and all(map(_is_row, loaded, _instances(dag, task))):
+        is_brief = is_needless or (task.name.partition("[")[0] in cached and all(map(_repeats_groups, loaded)))
+        if made is not None and is_brief and all(map(_is_row, loaded, _instances(dag, task))):
+            for data, each in zip(loaded, _instances(dag, task), strict=True):
+                made += [] if data is None else outputs_of(data, each.name)
             yield task.name, MultiTaskData()
         elif task.instances is None:
             yield from [] if loaded[0] is None else [(task.name, value_of(loaded[0]))]
         elif not loaded or any(data is not None for data in loaded):
             yield task.name, [None if data is None else returned_by(data) for data in loaded]
+
+
+def _cached_maps(dag: "DagView") -> set[str]:
+    tasks = Tasks.of(dag.spec.tasks if dag.spec else ())
+    shapes = zip(tasks.names, tasks.shapes, strict=True)
+    return {name for name, shape in shapes if shape.has_cache and shape.splits is not None}
+
+
+def _repeats_groups(data: MultiTaskData | None) -> bool:
+    """Whether a row has lists, as after `group`, and only names and whole numbers."""
+    row = None if data is None else value_of(data)
+    if not isinstance(row, dict) or not any(isinstance(cell, list) for cell in row.values()):
+        return False
+    return all(isinstance(each, str | int) for each in _items(row))
+
+
+def _items(row: Mapping[Any, Any]) -> list[Any]:
+    return [each for cell in row.values() for each in (cell if isinstance(cell, list) else [cell])]
 
 
 def _is_row(data: MultiTaskData | None, task: "TaskView") -> bool:
@@ -173,8 +199,7 @@ def _is_row(data: MultiTaskData | None, task: "TaskView") -> bool:
         return not user_data(row)
     if not isinstance(row, dict):
         return False
-    values = [each for value in row.values() for each in (value if isinstance(value, list) else [value])]
-    paths = {each.rstrip("/") for each in values if isinstance(each, str)}
+    paths = {each.rstrip("/") for each in _items(row) if isinstance(each, str)}
     made = [PurePosixPath(file.key) for file in outputs_of(data, task.name)]
     return any(str(each) in paths for path in made for each in (path, *path.parents))
 

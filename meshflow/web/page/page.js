@@ -367,7 +367,7 @@ const views = {
         boxes += Math.max(graph.boxes.length, 10);
         return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
       })),
-      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task, true), use("Node", slots.by_node)), soft("The most that one attempt has used, of what it has asked for. Short attempts are not measured.")] : soft("No task has started.")),
+      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task, true), use("Node", slots.by_node)), soft("The most that one attempt has used, of what it has asked for. Short attempts are not measured, nor those that ran into their timeout.")] : soft("No task has started.")),
     ];
   },
 
@@ -388,7 +388,7 @@ const views = {
   },
 
   results: run => whenRead(madeBy(run), made => [
-    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloads(each.downloads)), drawResult(run, each))),
+    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
     made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
 
   files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
@@ -448,7 +448,7 @@ function drawTimeline(run, slots) {
   const share = (from, to) => `${(100 * (to - from) / whole).toFixed(3)}%`;
   // The kinds of task with the most time have colours, in the order of their first starts, which stays while a run goes on.
   const longest = slots.by_task.slice(0, KINDS).map(each => each.id);
-  const kinds = [...new Set(all.toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start)).map(each => each.stem))].filter(name => longest.includes(name));
+  const kinds = [...new Set(all.filter(bar => ["succeeded", "running"].includes(bar.state)).toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start)).map(each => each.stem))].filter(name => longest.includes(name));
   const paint = bar => ["succeeded", "running"].includes(bar.state) ? `kind-${kinds.indexOf(bar.stem) + 1}${bar.state === "running" ? " open" : ""}` : `s-${bar.state}`;
   const keys = new Map([...kinds.map((name, place) => [`kind-${place + 1}`, name]), ...all.map(bar => bar.state === "running" ? ["kind-0 open", "pale: running"] : [paint(bar), bar.state === "succeeded" ? kinds.includes(bar.stem) ? bar.stem : "others" : bar.state])]);
   const legend = h("ul", { class: "legend", "aria-label": "Colours of the timeline" }, [...keys].map(([own, name]) => h("li", {}, s("svg", { width: 12, height: 12 }, s("rect", { class: own, width: 12, height: 12, rx: 2 })), name)));
@@ -463,22 +463,64 @@ function drawTimeline(run, slots) {
       s("svg", { width: "100%", height: height + 20, role: "img", "aria-label": "Timeline; the view Tasks has the same as a table" },
         [0, 1, 2, 3, 4].map(step => [s("line", { x1: `${step * 25}%`, x2: `${step * 25}%`, y2: height + 4 }), s("text", { class: "count soft", x: `${step * 25}%`, y: height + 16, "text-anchor": step ? step < 4 ? "middle" : "end" : "start" }, step ? took(whole * step / 4000) : "0")]), bars)),
     legend,
-    soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? [all.some(each => each.count > 1) ? "Critical path: " : "Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task), labelled(each.label)]), decisive.length > 12 ? " …" : ""] : ""),
+    soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? [all.some(each => each.count > 1) ? "Critical path: " : "Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task), each.label === decisive[place + 1]?.label ? null : labelled(each.label)]), decisive.length > 12 ? " …" : ""] : ""),
   ];
 }
 
-// In the table of a map, each row leads to its task.
-const drawResult = (run, result) => result.parts.map(each => drawPart({ ...each, addresses: each.tasks?.map(task => ofTask(run, result.dag, task)) }));
+// The downloads of a part, with the picture as it is shown.
+function filesOf(each) {
+  const own = each.downloads || [], format = each.url?.match(/^data:image\/(\w+)/)?.[1].replace("jpeg", "jpg");
+  if (!format || own.some(file => file.format === format)) return own;
+  return [...own, { format, name: `${each.name || "picture"}.${format}`, url: each.url }];
+}
 
-function drawPart(each) {
-  const cell = (text, column, place) => !each.addresses ? text : column === 0 ? link(each.addresses[place], text) : column === 2 ? state(text) : text;
-  const content = each.form === "picture" ? h("img", { src: each.url, class: each.caption && "frame", alt: each.name || "A picture that the task has made" })
-    : each.form === "note" ? soft(each.text)
-    : each.form !== "table" ? h("pre", { class: { code: "lines", problem: "problem" }[each.form] }, each.text)
-    : [h("div", { class: "values", tabindex: 0 }, each.columns.length ? h("table", {}, h("thead", {}, h("tr", {}, each.columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, each.rows.map((cells, place) => h("tr", {}, cells.map((text, column) => h("td", {}, cell(text, column, place))))))) : fields(each.rows)),
-      each.total > each.rows.length ? soft(`${each.tasks ? "" : "the first "}${each.rows.length} of ${counted(each.total, "row")}`) : null];
-  const format = each.url?.match(/^data:image\/(\w+)/)?.[1], links = downloads(each.downloads?.length || !format ? each.downloads : [{ format, name: `${each.name || "picture"}.${format}`, url: each.url }]);
-  return h("figure", {}, each.name || links ? h("figcaption", {}, each.name, links) : null, content, each.caption ? soft(each.caption) : null);
+// A first part without a name stands for the whole result, so the two share one row of downloads.
+const wholeOf = result => result.parts.find((each, place) => !place && !each.name);
+function downloadsOf(result) {
+  const own = filesOf(wholeOf(result) || {});
+  return downloads([...own, ...result.downloads.filter(each => !own.some(file => file.format === each.format))]);
+}
+const drawResult = (run, result) => result.parts.map(each => figure(each, each === wholeOf(result) ? null : downloads(filesOf(each)), each.tasks ? drawRows(run, result.dag, each) : contentOf(each)));
+const drawPart = each => figure(each, downloads(filesOf(each)), contentOf(each));
+const figure = (each, links, content) => h("figure", {}, each.name || links ? h("figcaption", {}, each.name, links) : null, content, each.caption && !each.tasks ? soft(each.caption) : null);
+const values = (columns, rows) => h("div", { class: "values", tabindex: 0 }, h("table", {}, h("thead", {}, h("tr", {}, columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, rows)));
+
+const ROWS_IN_VIEW = 10;
+
+function contentOf(each) {
+  if (each.form === "picture") return h("img", { src: each.url, class: each.caption && "frame", alt: each.name || "A picture that the task has made" });
+  if (each.form === "note") return soft(each.text);
+  if (each.form !== "table") return h("pre", { class: { code: "lines", problem: "problem" }[each.form] }, each.text);
+  return [each.columns.length ? values(each.columns, each.rows.map(cells => h("tr", {}, cells.map(text => h("td", {}, text))))) : h("div", { class: "values", tabindex: 0 }, fields(each.rows)),
+    each.total > each.rows.length ? soft(`the first ${each.rows.length} of ${counted(each.total, "row")}`) : each.total > ROWS_IN_VIEW ? soft(counted(each.total, "row")) : null];
+}
+
+const DIGITS = 6, VALUE_CHARS = 30, NAMED = 5;
+
+// A column with shorter fractions, unless different values would look the same.
+function rounded(texts) {
+  const shorter = texts.map(text => /^-?\d{1,6}\.\d{7,}(e[-+]\d+)?$/.test(text) ? String(Number(Number(text).toPrecision(DIGITS))) : text);
+  return new Set(shorter).size === new Set(texts).size ? shorter : texts;
+}
+
+// The table of a map. Failed rows come first, and an error stands in the place of the values.
+function drawRows(run, dag, each) {
+  const names = each.columns.slice(3).filter(name => name !== "error");
+  const exact = names.map((_, column) => each.rows.map(cells => cells[3 + column] ?? ""));
+  const isWide = exact.reduce((sum, texts) => sum + Math.max(...texts.map(text => text.length)), 0) > VALUE_CHARS;
+  const shown = isWide ? exact.map(rounded) : exact, changed = names.filter((_, column) => String(shown[column]) !== String(exact[column]));
+  const rows = each.rows.map(([task, input, word], place) => ({ task, input, word, place, error: each.errors[place] }));
+  const failed = rows.filter(row => row.word === "failed"), unread = rows.find(row => row.word === "completed" && row.error);
+  const valuesOf = ({ word, place, error }) => {
+    if (!error) return shown.map((texts, column) => h("td", { title: exact[column][place] }, texts[place]));
+    if (word === "completed") return h("td", { colspan: names.length || 1, class: "soft", title: error }, "missing, see below");
+    return h("td", { colspan: names.length || 1, class: word === "failed" ? "error problem" : "error soft" }, error);
+  };
+  const lines = [...failed, ...rows.filter(row => row.word !== "failed")].map(row => h("tr", {},
+    h("td", {}, link(ofTask(run, dag, each.tasks[row.place]), row.task)), td(isWide ? "text narrow" : "text", row.input), h("td", {}, state(row.word)), valuesOf(row)));
+  const notes = [each.caption, failed.length && `failed: ${failed.slice(0, NAMED).map(row => row.task).join(", ")}${failed.length > NAMED ? ", …" : ""}`,
+    each.total > rows.length && `${rows.length} are shown`, changed.length && `rounded to ${DIGITS} digits, but not in downloads: ${changed.join(", ")}`];
+  return [values([...each.columns.slice(0, 3), ...!names.length && each.errors.some(Boolean) ? ["value"] : names], lines), soft(notes.filter(Boolean).join("; ")), unread ? soft(unread.error) : null];
 }
 
 const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, h("span", { class: "soft" }, ` ${size(file.size_bytes)}, by ${file.task}`), downloads(file.downloads)),
@@ -505,15 +547,28 @@ function printed(lines, isAll) {
 // A traceback, in which each place leads to its line of the code.
 const traced = text => h("pre", { class: "lines" }, text.split(/(File "[^"\n]+", line \d+)/).map((piece, place) => {
   const [, file, line] = place % 2 ? piece.match(/"(.+)", line (\d+)/) : [];
-  return file ? h("a", { href: `#${here({ show: "code", file, line })}`, title: file }, `File "${file.split("/").at(-1)}", line ${line}`) : piece;
+  return file ? h("a", { href: `#${here({ show: "code", file, line })}`, title: file }, `File "${file.split("/").slice(file.endsWith("/__init__.py") ? -2 : -1).join("/")}", line ${line}`) : piece;
 }));
 
+// An error, and below it its traceback, without the last line if that says the same.
+function failure(reason) {
+  const [error, ...lines] = reason.trimEnd().split("\n");
+  if (lines.length && (error.includes(lines.at(-1)) || lines.at(-1).endsWith(error))) lines.pop();
+  return [h("p", { class: "problem" }, error), lines.length ? traced(lines.join("\n")) : null];
+}
+
+// An explanation without the error that stands below it.
+const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "") } : reason;
+const debugging = (run, dag, task) => h("p", {}, command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
+
 async function runPanel(run) {
-  const lines = await ask(`runs/${run.id}/logs?limit=300`);
-  const failed = run.dags.some(dag => dag.states.failed) ? (await ask(`runs/${run.id}/tasks?state=failed&limit=1`)).items[0] : null;
+  const lines = await ask(`runs/${run.id}/logs?limit=300`), failed = run.first_failure;
+  const count = run.dags.reduce((sum, dag) => sum + (dag.states.failed || 0), 0), causes = run.explanation.because;
   return [
-    sheet("Why", why(run.explanation), h("p", {}, command(`meshflow explain ${short(run)}`))),
-    failed?.reason ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), run.dags.length > 1 ? `${failed.dag}/` : "", failed.name), labelled(failed.label)), traced(failed.reason)) : null,
+    sheet("Why", why({ ...withoutError(run.explanation, failed?.reason), because: failed && run.ended_at ? causes.slice(1) : causes }),
+      count > 1 ? h("p", {}, link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, h("p", {}, command(`meshflow explain ${short(run)}`))),
+    failed ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), run.dags.length > 1 ? `${failed.dag}/` : "", failed.name), labelled(failed.label), labelled(failed.node && `on ${failed.node}`)),
+      debugging(run, failed.dag, failed.name), failure(failed.reason || "")) : null,
     Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
     output(run, lines, ""),
     sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], run.owner && ["Driven by", run.owner], run.ended_at && ["Ended", when(run.ended_at)]])),
@@ -527,12 +582,13 @@ async function taskPanel(run, { dag, task }) {
   const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/task?task=${name}`), ask(`runs/${run.id}/logs?task=${name}`)]);
   const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state} ${found.has_rows && run.counts.done}`);
   return [
-    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`))),
+    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.reason)),
+      h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`)), found.explanation.code === "failed" ? debugging(run, dag, task) : null),
     found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [h("p", {}, each.text), each.stack ? traced(each.stack) : null])) : null,
-    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? traced(each.reason) : null))) : null,
+    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure : traced)(each.reason) : null))) : null,
     ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     output(run, lines, `${dag}/${task}`),
-    found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloads(each.downloads), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
+    found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloadsOf(each), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
       made.results.items.length || made.files.total || made.notebooks.items.length ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")])) : null,
   ];
 }
