@@ -4,7 +4,7 @@ Modules that such a client imports take the modules of Unix from here, so that t
 """
 
 import sys
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from meshflow.errors import UsageError
 
@@ -38,11 +38,11 @@ class _MissingModule:
         raise NeedsLinux("running a task")
 
 
-if TYPE_CHECKING or not IS_WINDOWS:
+try:
     import _posixsubprocess as posixsubprocess
     import fcntl
     import grp
     import posix
     import pwd
-else:
-    fcntl = grp = posix = posixsubprocess = pwd = _MissingModule()
+except ImportError:
+    fcntl = grp = posix = posixsubprocess = pwd = _MissingModule()  # type: ignore[assignment]
