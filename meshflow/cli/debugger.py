@@ -9,6 +9,9 @@ import pdb
 import pstats
 import re
 import reprlib
+import signal
+import sys
+import threading
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -43,9 +46,11 @@ def debug_here(
         click.confirm(f"task {recorded.name!r} has at_most_once; run it again?", abort=True, err=True)
     code = "the current code" if recorded.is_edited else "the code of the run"
     hint(f"task {recorded.name!r} of run {recorded.run.id}, with {code}")
+    if recorded.has_timed_out:
+        hint("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
     with suppress(OSError, ValueError):  # Its output may be no file.
         faulthandler.enable()
-    with replaying(recorded, hint) as replay:
+    with replaying(recorded, hint) as replay, _threads_at_interrupt():
         try:
             if has_shell(replay) and not profile:
                 return open_shell(replay, lambda text: click.echo(text, err=True))  # Not wrapped, to be copied.
@@ -56,6 +61,32 @@ def debug_here(
         shown.maxstring = shown.maxother = 500
         hint(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
     return ExitCode.OK
+
+
+@contextmanager
+def _threads_at_interrupt() -> Iterator[None]:
+    """Ctrl-C only reaches the main thread, which may just wait for the one that hangs."""
+
+    def interrupt(*_: object) -> None:
+        frames = sys._current_frames()
+        for thread in left_threads():
+            if frame := frames.get(thread.ident or 0):
+                stack = "".join(traceback.format_stack(frame))
+                click.echo(
+                    hide_passwords(f"\nStack of thread {thread.name} (most recent call last):\n{stack}"), err=True
+                )
+        raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def left_threads() -> list[threading.Thread]:
+    """The threads for which Python would wait at its end."""
+    return [each for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
 
 
 def _examine(error: BaseException, replay: Replay, *, opens_debugger: bool) -> int:

@@ -101,11 +101,12 @@ class AsyncClient:
             connect: str | None = None,
             *,
             mesh: Mesh | None = None,
+            offline: bool = False,
             client: Client | None = None,
         ) -> None:
             def open_client() -> Client:
                 if client is None:
-                    return Client(config, connect, mesh=mesh)
+                    return Client(config, connect, mesh=mesh, offline=offline)
                 return Client(client.config, mesh=client.connections.clone())
 
             self._open_client = open_client

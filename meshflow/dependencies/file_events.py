@@ -290,8 +290,8 @@ def _absolute(recording: Recording, path: object) -> str:
     absolute = os.path.abspath(text)
     if not dependency_name(absolute):
         return ""
-    if not text.startswith("/"):
-        recording.events += _current_folder()
+    if not text.startswith("/"):  # Each import of matplotlib looks for its file.
+        recording.events += _current_folder(POSSIBLE if text == "matplotlibrc" else "")
     return absolute
 
 

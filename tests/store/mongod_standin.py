@@ -115,9 +115,10 @@ class MongodStandIn:
     def _answer(self, command: Document) -> Document | None:
         """None: the connection breaks."""
         name = next(iter(command))
+        if name in ("hello", "ismaster"):  # A real server answers heartbeats also during a long write.
+            return self.databases.perform(name, command)
         with self._lock:
-            if name not in ("hello", "ismaster"):  # which come whenever a driver likes
-                self.commands.append(command)
+            self.commands.append(command)
             if self.read_error_count and command.get("find") == "workflow-data":
                 self.read_error_count -= 1
                 return {"ok": 0.0, "code": 134, "errmsg": "no majority yet"}

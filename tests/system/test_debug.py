@@ -331,7 +331,7 @@ def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:
 
 
 ODD = """
-import asyncio, ctypes
+import asyncio, ctypes, os, signal, sys, threading
 from meshflow import task, workflow
 from meshflow.tasks import NotebookTask
 
@@ -347,19 +347,32 @@ async def group():
     async with asyncio.TaskGroup() as motors:
         motors.create_task(move("theta"))
 
+def stuck():
+    threading.Event().wait()
+
+@task(timeout=1)
+def threads():
+    thread = threading.Thread(target=stuck)
+    thread.start()
+    if "debug" in sys.argv:
+        os.kill(os.getpid(), signal.SIGINT)
+    thread.join()
+
 @workflow
 def odd():
-    crash(), group(), NotebookTask("report", {notebook!r})()
+    crash(), group(), threads(), NotebookTask("report", {notebook!r})()
 """
 
 
-def test_crash_group_of_errors_and_notebook(calm: RealMesh, tmp_path: Path) -> None:
+def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Path) -> None:
     nbformat = pytest.importorskip("nbformat")
     pytest.importorskip("ipykernel")
     nbformat.write(nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell("1 / 0")]), tmp_path / "fit.ipynb")
     run = failed(calm, "odd", ODD.format(notebook=str(tmp_path / "fit.ipynb")))
     assert 'odd.py", line 8 in crash' in typing(calm, "", "debug", run.id, "crash")[1]
     assert "'THETA'" in typing(calm, "p motor.upper()\n", "debug", run.id, "group")[1]
+    code, output = typing(calm, "q\n", "debug", run.id, "threads")
+    assert (code, "in stuck" in output, "its timeout, which does not apply" in output) == (3, True, True), output
 
     before = files_in(tmp_path)
     assert tmp_path / "fit.out.ipynb" in before

@@ -239,3 +239,8 @@ def test_a_pool_keeps_the_tasks_of_a_project(pools: RealMesh, tmp_path: Path) ->
     assert "any of the pools a, b, which have different setups" in submit(pools, tmp_path, script)[1]
     assert "there is no pool 'c'; the pools are a, b" in submit(pools, tmp_path, script, "--pool", "c")[1]
     assert "serves only task" in submit(pools, tmp_path, of_function("pass", "queue='gpu'"), "--pool", "a")[1]
+
+
+def test_look_for_the_settings_of_matplotlib_causes_no_note(calm: RealMesh, project: Path) -> None:
+    assert NOTE not in submit(calm, project, of_function("return os.path.exists('matplotlibrc')"), "--wait")[1]
+    assert NOTE in submit(calm, project, of_function("return os.path.exists('settings')"), "--wait")[1]

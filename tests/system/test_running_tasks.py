@@ -99,3 +99,15 @@ def test_run_that_keeps_going_explains_its_failures_so_far(calm: RealMesh, tmp_p
     assert "FileNotFoundError" in failed.text
     gate.write_text("go")
     assert finish(run) is State.FAILED
+
+
+def test_task_whose_node_is_gone_says_so(mesh: RealMesh, tmp_path) -> None:
+    mesh.start("owner", ("workflow", "dag"))
+    mesh.start("far", ("task",))
+    mesh.await_ready()
+    run = mesh.submit(mesh.write("looked_at.py", SCRIPT), {"kind": "map", "gate": str(tmp_path / "gate")})
+    eventually(lambda: printed(run), "the task runs")
+    mesh.kill("far")
+    (note,) = eventually(lambda: run.explain("measure[0]").because, "the loss is noticed")
+    assert note.text.startswith("its last attempt, on far, has ended: ")
+    run.cancel()

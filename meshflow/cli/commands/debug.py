@@ -1,5 +1,8 @@
 """`meshflow debug`: runs one task of a run in this terminal."""
 
+import os
+import sys
+
 import click
 
 from meshflow.cli.base import command, mesh_options, open_reader
@@ -23,10 +26,13 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
     or main:2/fit; the default is the first that has failed. The run, its data store, the cache and volumes do not
     change.
     """
-    from meshflow.cli.debugger import debug_here
+    from meshflow.cli.debugger import debug_here, left_threads
 
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
     with open_reader() as client:
         code = debug_here(client.run(reference), task or None, **options)
+    if left_threads():  # Those of the task may never end.
+        sys.stdout.flush()
+        os._exit(code)
     ctx.exit(code)

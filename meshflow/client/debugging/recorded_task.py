@@ -88,6 +88,7 @@ class RecordedTask:
         self.run, self.dag, place = find_task(run, name)
         self._client = cast("Client", run.session)
         self.name = self.dag.tasks[place].name
+        self.has_timed_out = self.dag.tasks[place].reason.startswith("ran longer than its timeout")
         stored = self._client.ask(GetBlob(self.run.id, f"dag/{self.dag.dag}"))
         if not isinstance(stored, bytes):
             raise NotFound(f"the code of run {self.run.id} has been removed; submit the workflow again")
@@ -184,7 +185,7 @@ class RecordedTask:
             raise NotFound(
                 f"an input of task {self.name!r} is no longer stored: {what}; a large value goes with its node, or "
                 "when the tasks that use it have completed",
-                "retry the run, or submit it with --keep-data, and debug the new run; persist=True keeps a result",
+                "submit the workflow with --keep-data, and debug the new run; persist=True keeps a result",
             )
         if part := part_of(value.blob):
             content = memoryview(found) if isinstance(found, bytes) else view_of(found)

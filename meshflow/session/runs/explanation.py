@@ -119,6 +119,9 @@ def explain_run(
         if not own.is_over and (error := store_error_of(reports)):
             return of_store(own.subject, error)
         own = within_limits(dag.run, own, nodes)
+        if with_output and each.state is State.QUEUED and each.node and each.reason and each.next_at is None:
+            text = f"its last attempt, on {each.node}, has ended: {each.reason.splitlines()[0]}"
+            own = replace(own, because=(*own.because, Reason("note", "note:", text)))
         if not with_output or own.code not in ("failed", "retry_backoff"):
             return within(view, own)
         if not each.instances:
