@@ -175,7 +175,10 @@ def open_reader(config: "Config | None" = None) -> "Client":
     """As `open_client`, for a command that only reads runs. If no node is up, it reads the store of this host."""
     from meshflow.client.client import Client
 
-    return Client(config or load_config(), offline=True)
+    client = Client(config or load_config(), offline=True)
+    if client.mesh.is_offline:
+        hint("note: no node is up, so this is read from the store of this host")
+    return client
 
 
 def named_runs(client: "Client", reference: str) -> list["RunRecord"]:

@@ -32,6 +32,7 @@ from meshflow.session.runs.handle import RunHandle
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _PROFILE_LINES = 30
+_FOLDER = re.compile(r"\(relative paths start at (.*?)\)")
 _IMPORTING = re.compile(r"importlib|<module>|builtins\.(exec|__import__|__build_class__)|\b(_imp|marshal)\.")
 
 
@@ -46,11 +47,13 @@ def debug_here(
         click.confirm(f"task {recorded.name!r} has at_most_once; run it again?", abort=True, err=True)
     code = "the current code" if recorded.is_edited else "the code of the run"
     hint(f"task {recorded.name!r} of run {recorded.run.id}, with {code}")
-    if recorded.has_timed_out:
+    if recorded.reason.startswith("ran longer than its timeout"):
         hint("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
     with suppress(OSError, ValueError):  # Its output may be no file.
         faulthandler.enable()
     with replaying(recorded, hint) as replay, _threads_at_interrupt():
+        if (found := _FOLDER.search(recorded.reason)) and found[1] != os.getcwd():
+            hint(f"note: on its node, relative paths started at {found[1]}; here they start at {os.getcwd()}")
         try:
             if has_shell(replay) and not profile:
                 return open_shell(replay, lambda text: click.echo(text, err=True))  # Not wrapped, to be copied.

@@ -9,4 +9,9 @@ def completed(value: object) -> object:
         return value
     import asyncio  # Few functions need it.
 
-    return asyncio.run(value)
+    if asyncio._get_running_loop() is None:
+        return asyncio.run(value)
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(1) as thread:  # A task is debugged in a notebook.
+        return thread.submit(asyncio.run, value).result()

@@ -382,3 +382,34 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     assert str(copy.parent) in output
     assert "ZeroDivisionError" in copy.read_text()
     shutil.rmtree(calm.work / "tmp")
+
+
+LOOP = """
+import asyncio, glob, pathlib
+from meshflow import task, workflow
+
+@task
+async def one(path):
+    await asyncio.sleep(0)
+    return int(pathlib.Path(path).read_text())
+
+@workflow
+def loop():
+    for path in sorted(glob.glob({folder!r} + "/*.txt")):
+        one(path)
+"""
+
+
+def test_new_file_does_not_change_the_argument_in_silence(calm: RealMesh, tmp_path: Path) -> None:
+    for name, text in (("b", "1"), ("c", "bad")):
+        (tmp_path / f"{name}.txt").write_text(text)
+    run = failed(calm, "loop", script := LOOP.format(folder=str(tmp_path)))
+    (tmp_path / "a.txt").write_text("2")
+
+    async def in_notebook():
+        return run.debug("one_2")
+
+    with pytest.raises(ValueError, match="bad"):
+        asyncio.run(in_notebook())
+    calm.write("loop.py", script.replace("sleep(0)", "sleep(0.001)"))
+    assert re.search(r"since the run, the task has changed: .*argument", typing(calm, "", "debug", run.id, "one_2")[1])

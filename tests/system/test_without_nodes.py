@@ -45,6 +45,7 @@ def test_ended_runs_are_read_without_a_node(mesh: RealMesh, monkeypatch: pytest.
     assert mesh.cli("result", good.id, "-O", "fit.pkl").returncode == 0
     assert pickle.loads((mesh.work / "fit.pkl").read_bytes()) == {"centre": 28.4, "frame": b"x" * (9 << 20)}
     assert len(json.loads(mesh.cli("runs", "-o", "json").stdout)["items"]) == 3
+    assert "no node is up" in mesh.cli("explain", waiting.id).stderr
     for command, text in (
         (("status", good.id), "lab1"),
         (("files", good.id), r"two\nlines.txt"),

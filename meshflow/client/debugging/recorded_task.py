@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
+from meshflow.core.retry.changes import CHANGED, align_fingerprints, changes
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.rows import whole
 from meshflow.core.upkeep.code import FILES
@@ -88,7 +89,7 @@ class RecordedTask:
         self.run, self.dag, place = find_task(run, name)
         self._client = cast("Client", run.session)
         self.name = self.dag.tasks[place].name
-        self.has_timed_out = self.dag.tasks[place].reason.startswith("ran longer than its timeout")
+        self.reason = self.dag.tasks[place].reason
         stored = self._client.ask(GetBlob(self.run.id, f"dag/{self.dag.dag}"))
         if not isinstance(stored, bytes):
             raise NotFound(f"the code of run {self.run.id} has been removed; submit the workflow again")
@@ -107,8 +108,13 @@ class RecordedTask:
             self._edited, why_not = current_submission(self._client, self.run.record)
             if why_not:
                 tell(f"the code is that of the run: {why_not}")
+        if self._edited is not None and self._is_renumbered(self._edited, definition.spec):
+            tell(f"the code is that of the run: the task has not changed, but {self.name!r} now names another one")
+            self._edited = None
         if self._edited is not None:
-            definition = self._edited_dag(self._edited, definition.spec)
+            old, definition = definition.spec, self._edited_dag(self._edited, definition.spec)
+            if change := _change(old, definition.spec, self.defined_as):
+                tell(f"since the run, the task has {change}")
         (own,) = (each for each in definition.spec.tasks if each.name == self.defined_as)
         self.payload = definition.payloads[own.payload]
         self.profile = definition.spec.profile_for(own.payload)
@@ -142,6 +148,14 @@ class RecordedTask:
             return InstanceJob(**fields, mapped=self.defined_as)
         record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.dag.run))
         return TaskJob(**fields, persist=True, initial=record.data if isinstance(record, RunRecord) else None)
+
+    def _is_renumbered(self, edited: Submission, old: DagSpec) -> bool:
+        """The names of tasks in a loop shift when an element is added, as when a new file has arrived."""
+        if (dag := edited.dags.get(self.dag.dag)) is None:
+            return False
+        (own,) = (each for each in old.tasks if each.name == self.defined_as)
+        names = [each.name for each in dag.spec.tasks if own.fingerprint and each.fingerprint == own.fingerprint]
+        return bool(names) and own.name not in names
 
     def _edited_dag(self, edited: Submission, old: DagSpec) -> DagDefinition:
         dag = edited.dags.get(self.dag.dag)
@@ -191,6 +205,13 @@ class RecordedTask:
             content = memoryview(found) if isinstance(found, bytes) else view_of(found)
             return write_memory_file([content[part.offset : part.offset + part.size_bytes]])
         return write_memory_file([found]) if isinstance(found, bytes) else found
+
+
+def _change(old: DagSpec, new: DagSpec, name: str) -> str:
+    """What differs in the code or the arguments of a task; empty: nothing."""
+    place = next(place for place, task in enumerate(new.tasks) if task.name == name)
+    reason = changes(align_fingerprints(old, new), new).get(place, "")
+    return reason if reason.startswith(CHANGED) else ""
 
 
 def _wiring(spec: DagSpec, name: str) -> tuple[object, set[str]] | None:
