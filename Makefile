@@ -49,9 +49,13 @@ unit: WORKERS = auto
 unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulation: in a minute
 	@$(PYTEST) $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_UNIT))
 
-test: lint ## Run the checks and the tests; the summary says what skipped tests need
+# The files that take longest are left to CI, which asks for the stress tests too.
+SLOW_FILES := $(if $(MESHFLOW_STRESS)$(MESHFLOW_LONG),,$(shell cat tests/slow_files.txt))
+
+test: lint ## Run the checks and the tests, without the slowest files; the summary says what skipped tests need
 	@$(BIN)/mypy --no-error-summary & types=$$!; \
-	$(PYTEST) $(PARALLEL); status=$$?; \
+	$(PYTEST) $(PARALLEL) $(addprefix --ignore ,$(SLOW_FILES)); status=$$?; \
+	$(if $(SLOW_FILES),echo "the $(words $(SLOW_FILES)) files in tests/slow_files.txt were left out; for all: MESHFLOW_STRESS=1 make test";) \
 	wait $$types || { echo "mypy has failed; to see why: make check"; exit 1; }; \
 	exit $$status
 
