@@ -1,5 +1,6 @@
 """`Client.map_durable`: calls that are made even if their client is gone."""
 
+import json
 import os
 import subprocess
 import sys
@@ -76,3 +77,15 @@ def test_the_cache_keeps_no_errors(client: Client, tmp_path: Path) -> None:
 
     assert isinstance(results()[0], ConnectionRefusedError)
     assert (results(), results(retries=1), (tmp_path / "log").read_text()) == ([7], [7], "..")
+
+
+def test_commands_show_the_results_and_errors_of_the_calls(calm: RealMesh) -> None:
+    good, bad = (calm.client().map_durable(lambda x: 1 / x, values) for values in ([1, 2], [1, 0, 2]))
+    assert json.loads(calm.cli("result", good.id, "-o", "json").stdout)["value"] == [1.0, 0.5]
+    shown = calm.cli("result", bad.id)
+    assert (shown.returncode, "ZeroDivisionError" in shown.stdout, "0.5" in shown.stdout) == (4, True, True)
+    assert [(row.input, row.state, row.value) for row in bad.rows()] == [
+        ("call=0", "completed", 1.0),
+        ("call=1", "failed", None),
+        ("call=2", "completed", 0.5),
+    ]

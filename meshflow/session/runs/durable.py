@@ -1,7 +1,7 @@
 """Calls of a function as a run: `Client.map_durable` creates it, and `RunHandle.results` reads it."""
 
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from meshflow.models.option_table import FORMER_NAMES, For, named_options, names_for
@@ -9,11 +9,16 @@ from meshflow.models.task_data import value_of
 from meshflow.packing.calls import accepts, check_keywords, load_results, unpack_flat
 from meshflow.packing.datasets import load_data
 from meshflow.packing.submission import Submission, pack_dag
+from meshflow.passwords import hide_passwords
+from meshflow.pickling.pickler import format_error
 from meshflow.protocol.records import State
 from meshflow.session.runs.results import Ask, Fetch, failure_of, result_readers
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
 from meshflow.views.references import NotFound
-from meshflow.views.run import RunView
+from meshflow.views.rows import Row, row_of
+from meshflow.views.run import RunView, TaskView
+
+_DAG = f"{DAG_NAME}:1"
 
 
 def pack_calls(
@@ -48,25 +53,51 @@ def _warn_of_taken(function: Callable[..., object], options: dict[str, Any]) -> 
             )
 
 
+def has_calls(view: RunView) -> bool:
+    """Whether `map_durable` has started this run."""
+    return list(view.dags) == [_DAG] and all(task.name.replace("-", "").isdigit() for task in view.dags[_DAG].tasks)
+
+
 def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetch: "Fetch | None" = None) -> list[Any]:
     """The result of each call of a run that has ended, in order; as `RunHandle.results`."""
-    dag = f"{DAG_NAME}:1"
-    tasks = [task.name for task in view.dags[dag].tasks] if dag in view.dags else []
-    if list(view.dags) != [dag] or not all(name.replace("-", "").isdigit() for name in tasks):
+    if not has_calls(view):
         raise NotFound(
             f"run {view.run} has no results of calls; only runs that map_durable has started have. What a task has "
             "returned is read by result(TASK)"
         )
     if view.state is not State.COMPLETED and not return_exceptions:
         raise failure_of(view)
-    found = {name: read(None, fetch) for name, read in result_readers(ask, view, dag).items()}
     results: list[Any] = []
-    for name in tasks:
-        if name not in found:
-            results += [failure_of(view) for _ in calls_of(name)]
-            continue
-        for is_returned, result in load_results(unpack_flat(value_of(load_data(found.pop(name))))):
+    for task, outcomes in _outcomes(ask, view, fetch):
+        if outcomes is None:
+            results += [failure_of(view) for _ in calls_of(task.name)]
+        for is_returned, result in outcomes or ():
             if not is_returned and not return_exceptions:
                 raise result
             results.append(result)
     return results
+
+
+def rows_of(ask: Ask, view: RunView, fetch: "Fetch") -> list[Row]:
+    """A row for each call of a run that `has_calls`. Its input is its number."""
+    rows = []
+    for task, outcomes in _outcomes(ask, view, fetch):
+        own = [row_of(task)._replace(input=f"call={number}") for number in calls_of(task.name)]
+        for place, (is_returned, result) in enumerate(outcomes or ()):
+            if is_returned:
+                own[place] = own[place]._replace(value=result)
+            else:
+                error = hide_passwords(format_error(result)).partition("\n")[0]
+                own[place] = own[place]._replace(state=State.FAILED.value, error=error)
+        rows += own
+    return rows
+
+
+def _outcomes(
+    ask: Ask, view: RunView, fetch: "Fetch | None"
+) -> Iterator[tuple[TaskView, Iterator[tuple[bool, Any]] | None]]:
+    """Each task with what `load_results` gives for its calls; None: it has not completed."""
+    readers = result_readers(ask, view, _DAG)
+    for task in view.dags[_DAG].tasks:
+        read = readers.pop(task.name, None)
+        yield task, None if read is None else load_results(unpack_flat(value_of(load_data(read(None, fetch)))))

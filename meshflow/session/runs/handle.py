@@ -364,11 +364,14 @@ class RunHandle:
             NotFound: there is no such mapped task, or it has no rows yet.
             Ambiguous: several dag runs have one.
         """
+        from meshflow.session.runs import durable
         from meshflow.session.runs.rows import find_map, read_rows
 
         if task is None or timeout is not None:
             self.wait(timeout)
         view = self.view()
+        if task is None and durable.has_calls(view):
+            return durable.rows_of(self._client.ask, view, self._client.mesh.fetch)
         return read_rows(self._client, view, *find_map(view, task, dag))
 
     def _small_result(self) -> bytes | None:

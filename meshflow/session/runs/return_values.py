@@ -13,11 +13,13 @@ from meshflow.models.task_data import MultiTaskData, returned_by, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import LoadRun
+from meshflow.protocol.requests import GetBlob, LoadRun
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.exports import format_of
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
+from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
 from meshflow.views.work import work_of
@@ -48,11 +50,28 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         return _flow_result(run, task) if task else _run_result(run)
     dag, name = split_task(task)
     try:
+        if not task and _has_calls(run):
+            return _results_of_calls(run)
         return run.result(name or None, dag)
     except MeshflowError:
         raise
     except Exception as problem:  # Unpickling runs code of users, which may raise anything.
         raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
+
+
+def _has_calls(run: RunHandle) -> bool:
+    """Whether it is a run of `map_durable`, which has ended then."""
+    if run.session.ask(GetBlob(run.id, f"dag/{DAG_NAME}")) is None:
+        return False
+    run.wait()
+    return has_calls(run.view())
+
+
+def _results_of_calls(run: RunHandle) -> list[Any]:
+    rows = run.rows()
+    if missing := sum(row.state != State.COMPLETED.value for row in rows):
+        raise NotFound(f"{missing} of the {len(rows)} calls of run {run.id} have no result")
+    return [row.value for row in rows]
 
 
 def load_rows(run: RunHandle, task: str = "") -> list[Row]:
