@@ -177,7 +177,7 @@ def open_reader(config: "Config | None" = None) -> "Client":
 
     client = Client(config or load_config(), offline=True)
     if client.mesh.is_offline:
-        hint("note: no node is up, so this is read from the store of this host")
+        hint("note: no node is up, so open runs stand still; this is what the store of this host has")
     return client
 
 

@@ -70,7 +70,7 @@ function keptAnswer(address) {
   return found.kind === "lines" ? only(found, isOwn) : found;
 }
 
-// The answers for the latest look. When a slow answer has arrived, the page is drawn from them again.
+// The answers for the latest look. After a slow one, the page is drawn from them again.
 const answers = new Map();
 function ask(path, body) {
   if (body !== undefined) return request(path, body);
@@ -575,7 +575,7 @@ async function runPanel(run) {
   ];
 }
 
-// Most tasks have no notebook, so nothing is shown while it is looked for.
+// Most tasks have none, so no wait is shown.
 const notebookSheet = made => made?.notebooks?.items.length ? sheet("Notebook", drawNotebooks(made.notebooks)) : null;
 
 async function taskPanel(run, { dag, task }) {
