@@ -11,7 +11,6 @@ from meshflow.config.config import Config
 from meshflow.config.host_lists import hosts_of
 from meshflow.errors import UsageError, WorkflowArgumentError
 from meshflow.models.parameters import JsonText, Option, Parameters
-from meshflow.network.ssh import check_host
 
 
 @pytest.mark.parametrize(
@@ -54,8 +53,8 @@ def test_bad_lists_of_hosts_are_refused(word, cause) -> None:
 
 def test_port_of_a_host_is_refused_with_its_place() -> None:
     with pytest.raises(UsageError, match="`Host lab2` and `Port 2222`"):
-        check_host("me@lab2:2222")
-    check_host("2001:db8::7")
+        hosts_of(["me@lab2:2222"])
+    assert hosts_of(["2001:db8::7"]) == ("2001:db8::7",)
 
 
 @pytest.mark.parametrize(

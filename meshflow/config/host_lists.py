@@ -11,6 +11,7 @@ _MAX_HOSTS = 1000
 
 _NAME = re.compile(r"(?:\[[^\]]*\]|[^,])+")
 _RANGES = re.compile(r"\[(\d{1,9}(?:-\d{1,9})?(?:,\d{1,9}(?:-\d{1,9})?)*)\]")
+_WITH_PORT = re.compile(r"(?:[^:]*@)?([^:]+):(\d+)")
 _FILE = re.compile(r"(?!ssh://).*/.*|.*\.(?:txt|lst|list|hosts)")
 
 
@@ -18,7 +19,7 @@ def hosts_of(words: Iterable[str]) -> tuple[str, ...]:
     """Each host once. A word with a slash, or a suffix such as `.txt`, is a file of them.
 
     Raises:
-        UsageError: a file cannot be read, a word names no host, or they are too many.
+        UsageError: a file cannot be read, a word names no host, one has a port, or they are too many.
     """
     hosts: dict[str, None] = {}
     for word in words:
@@ -26,6 +27,11 @@ def hosts_of(words: Iterable[str]) -> tuple[str, ...]:
         if not names:
             raise UsageError(f"{word!r} is not a host, nor a list or file with any")
         for host in (each for name in names for each in _expanded(name)):
+            if found := _WITH_PORT.fullmatch(host):
+                raise UsageError(
+                    f"{host!r} has a port, which ssh takes from ~/.ssh/config; write `Host {found[1]}` and "
+                    f"`Port {found[2]}` there, and leave the port out here"
+                )
             hosts[host] = None
             if len(hosts) > _MAX_HOSTS:
                 raise UsageError(f"{word!r} names more than {_MAX_HOSTS} hosts")

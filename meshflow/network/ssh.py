@@ -92,11 +92,6 @@ def check_host(host: str) -> None:
     """
     if not _HOST.fullmatch(host) or "@-" in host:
         raise UsageError(f"{host!r} is not a host; expected a name for ssh, such as lab2 or me@lab2.example.org")
-    if found := re.fullmatch(r"(?:[^:]*@)?([^:]+):(\d+)", host):
-        raise UsageError(
-            f"{host!r} has a port, which ssh takes from ~/.ssh/config; write `Host {found[1]}` and `Port {found[2]}` "
-            "there, and leave the port out here"
-        )
 
 
 def has_terminal() -> bool:
