@@ -15,7 +15,6 @@ from pathlib import PurePath
 from tempfile import gettempdir
 from types import FrameType
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.named_files import NamedFiles
@@ -194,7 +193,10 @@ def on_library(recording: Recording, frame: FrameType | None, path: object) -> N
 def on_database(recording: Recording, frame: FrameType | None, path: Any) -> None:
     """A database of SQLite is opened."""
     text = os.fsdecode(path)
-    text = unquote(urlsplit(text).path) if text.startswith("file:") else text
+    if text.startswith("file:"):
+        from urllib.parse import unquote, urlsplit  # It would take half a megabyte in each task process.
+
+        text = unquote(urlsplit(text).path)
     if text not in ("", ":memory:") and frames.is_observed(frame) and (absolute := _absolute(recording, text)):
         recording.watch_file(absolute)
         if "mode=ro" not in os.fsdecode(path):

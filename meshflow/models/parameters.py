@@ -1,6 +1,5 @@
 """The parameters of a workflow: what a user may or must give when submitting it."""
 
-import difflib
 import inspect
 import json
 import re
@@ -235,8 +234,10 @@ class Parameters(list[Option]):
         known = [option.name for option in self]
         for name in args:
             if name not in known:
+                from difflib import get_close_matches  # Task processes do not need it.
+
                 close = [each for each in known if each.lower() == name.lower()]
-                close = close or difflib.get_close_matches(name, known, 1)
+                close = close or get_close_matches(name, known, 1)
                 suggestion = f"did you mean {close[0]!r}? " if close else ""
                 has = f"it has {', '.join(known) or 'none'}"
                 raise WorkflowArgumentError(f"{what} has no parameter {name!r}; {suggestion}{has}")

@@ -88,7 +88,7 @@ class Move:
         Raises:
             MemoryError, OSError: it cannot be completed.
         """
-        _release_unused()
+        release_unused()
         self._fork.finish()
         alone = [object()]
         while self._owned:
@@ -262,7 +262,7 @@ class _PrivateMemory:
         return place > 0 and chunk.address + len(chunk.data) <= self._ranges[place - 1][1]
 
 
-def _release_unused() -> None:
+def release_unused() -> None:
     """Return unused memory to the kernel. Allocators keep some for later, and cycles of references keep their data."""
     import ctypes
 

@@ -56,6 +56,7 @@ from meshflow.protocol.structs import msgspec
 from meshflow.sources.distributions import version_of
 from meshflow.system import out_of_memory, process_tree
 from meshflow.system.hot_pages import HotPages
+from meshflow.system.move import release_unused
 from meshflow.system.reaper import SPARED
 from meshflow.system.shared_progress import Progress
 from meshflow.tasks.python_task import PythonTask
@@ -98,7 +99,7 @@ def main(control_fileno: int, imports_fileno: int | None = None, node_name: str 
     if node_name is None or hang_up.poll(0):  # Whoever has ended the node may already have removed its folders.
         os._exit(0)
     code_folder.precheck()
-    gc.collect()
+    release_unused()
     control, oom_kills = socket.socket(fileno=control_fileno), out_of_memory.OomKills()
     grant.oom_kills, pages = oom_kills, None
     if imports_fileno is not None:
