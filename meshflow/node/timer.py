@@ -7,6 +7,8 @@ LATE_S = 0.05
 """If a timer is called at least this much too late, the node gets too little CPU time. Lifeguard needs this
 information."""
 
+_RETRY_S = 1.0
+
 
 class Timer:
     """Calls `callback` once, at the time of the loop's clock that was set last. The argument is the delay in
@@ -31,10 +33,14 @@ class Timer:
         return 0.0 if self._timer is None else max(0.0, self._loop.time() - self._at)
 
     def fire(self) -> None:
-        """Call `callback` now."""
+        """Call `callback` now. If it fails, it is called again later, because it has not set the next time."""
         late_s = self.late_s
         self.cancel()
-        self._callback(late_s)
+        try:
+            self._callback(late_s)
+        except Exception:
+            self.set(self._loop.time() + _RETRY_S)
+            raise
 
     def cancel(self) -> None:
         """Cancel the next call."""

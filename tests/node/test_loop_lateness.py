@@ -20,6 +20,7 @@ from meshflow.ids import NodeId
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.loop import NodeLoop
+from meshflow.node.timer import Timer
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.store.store_thread import StoreThread
 from meshflow.values.shelf import Shelf
@@ -205,3 +206,20 @@ def test_loop_tick_after_close_does_nothing() -> None:
     clock.run(live())
     node.close()
     assert node.notes == []
+
+
+def test_a_turn_that_fails_is_not_the_last_one(caplog) -> None:
+    calls = []
+
+    def turn(late_s: float) -> None:
+        calls.append(late_s)
+        if len(calls) == 1:
+            raise OSError("too many open files")
+
+    async def main() -> None:
+        Timer(asyncio.get_running_loop(), turn).set(0.0)
+        await asyncio.sleep(60)
+
+    Clock().run(main())
+    assert len(calls) == 2
+    assert "too many open files" in caplog.text
