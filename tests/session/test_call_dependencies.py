@@ -205,3 +205,12 @@ def test_gather_raises_the_stop_iteration_of_a_call(calls: Calls, sender: FakeSe
     with pytest.raises(StopIteration) as raised:
         gather([bad])
     assert not raised.value.__notes__
+
+
+def test_gather_names_the_call_whose_exit_ends_the_program(calls: Calls, sender: FakeSender, caplog) -> None:
+    good, bad = submit(calls, 1), submit(calls, 2)
+    settle(sender.made[0], True, 1)
+    settle(sender.made[1], False, SystemExit(0))
+    with pytest.raises(SystemExit):
+        gather([good, bad])
+    assert "the call at index 1 of 2 has called sys.exit(0)" in caplog.text

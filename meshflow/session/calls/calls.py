@@ -52,7 +52,7 @@ from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
-from meshflow.session.calls.failed_call import name_call
+from meshflow.session.calls.failed_call import name_call, warn_of_exit
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
 from meshflow.session.connection.call_results import settle
@@ -674,6 +674,9 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
             results.append(future.result())  # noqa: PERF401
     except Exception as error:
         name_call(error, awaited, len(results))
+        raise
+    except SystemExit as error:
+        warn_of_exit(error, awaited, len(results))
         raise
     return results
 

@@ -1,5 +1,6 @@
 """Tells in the error of `gather` which of its calls has failed."""
 
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -8,6 +9,8 @@ from meshflow.core.caller.call_batches import Call
 from meshflow.labels import arguments_label
 from meshflow.pickling.pickler import load_restricted
 from meshflow.sources.state.call_settings import WITHOUT_STREAMS
+
+_log = logging.getLogger(__name__)
 
 _START = "gathered at index"
 
@@ -20,6 +23,14 @@ def name_call(error: BaseException, awaited: Sequence[Any], place: int) -> None:
         others = [each for each in getattr(error, "__notes__", ()) if _START not in each]
         with suppress(Exception):  # The error may be a frozen dataclass.
             error.__notes__ = [*others, note] if len(awaited) > 1 else others
+
+
+def warn_of_exit(error: SystemExit, awaited: Sequence[Any], place: int) -> None:
+    """Python shows no traceback for this error, so the program would seem to have finished. One that a signal handler
+    of the program raises is not from a call."""
+    future = awaited[place]
+    if future.done() and not future.cancelled() and future.exception() is error:
+        _log.warning("the call at index %d of %d has called sys.exit(%r)", place, len(awaited), error.code)
 
 
 def _arguments_of(call: Call) -> str:
