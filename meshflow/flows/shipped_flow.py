@@ -2,10 +2,10 @@
 
 Its dags are packed when the flows are combined, so nodes need none of its files. The dag of a decorated function
 depends on the arguments, which may be known only after the end of earlier flows. So the function itself is sent, and
-called in the task that starts the flow.
+called in the task that starts the flow. It has with it what its script has set, as a packed dag has in its bundles.
 """
 
-import logging
+import copy
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -13,23 +13,24 @@ from typing import Any, Self
 
 from meshflow.flows.flow_config import FlowConfig
 from meshflow.flows.outline import Outline
-from meshflow.interpreter.process_environment import REMOVED, package_variables
+from meshflow.interpreter import process_environment
+from meshflow.interpreter.process_environment import package_variables
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
-from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.models.workflow_function import ScriptState, WorkflowFunction
 from meshflow.moved import former_names
 from meshflow.packing.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.packing.relative_paths import relative_path_arguments
-from meshflow.packing.submission import MAX_TASK_BYTES, Recipe, Submission, pack_dag
+from meshflow.packing.submission import MAX_TASK_BYTES, CodeSource, Recipe, Submission, pack_dag
+from meshflow.pickling import pickler
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
+from meshflow.sources import program
 from meshflow.sources.script import current_folder
-
-_log = logging.getLogger(__name__)
 
 _DEFAULT_QUEUE = "task"
 _DIGESTED_FIELDS = TaskSpec._fields.index("follows") + 1
@@ -54,9 +55,11 @@ class ShippedFlow:
 
         Raises: as `pack_dag`.
         """
-        _warn_of_lost_state(workflow)
+        state = _script_state(workflow)
         dags = {
-            name: dag if isinstance(dag, WorkflowFunction) else _pack_definition(workflow.name, dag)
+            name: _with_state(dag, state)
+            if isinstance(dag, WorkflowFunction)
+            else _pack_definition(workflow.name, dag, state)
             for name, dag in workflow.definitions.items()
         }
         return cls(workflow.name, dags, workflow.parameters)
@@ -91,6 +94,9 @@ class ShippedFlow:
             yield Reduced((DagSpec, (spec.name, spec.autostart, spec.queue, tasks, spec.edges, spec.result)))
             for task in _unpack_tasks(dag):
                 yield type(task), vars(task)
+            variables, settings = _packed_state(dag)
+            yield from sorted(variables.items())
+            yield from ((name, pickler.loads(value)) for name, value in sorted(settings.items()))
 
     def outline(self) -> Outline:
         """The names of its parameters, tasks and queues. The tasks of a decorated function are known if it can be
@@ -104,7 +110,8 @@ class ShippedFlow:
                 queues[dag.spec.queue] = None
             else:
                 try:
-                    named = dag.make_dag({}).tasks
+                    with process_environment.with_variables(dag._script_state[0]):
+                        named = dag.make_dag({}).tasks
                 except Exception:  # A function of the user may fail here, and work where it runs.
                     is_complete = False
                     continue
@@ -143,7 +150,9 @@ class ShippedFlow:
     ) -> DagDefinition:
         if isinstance(dag, WorkflowFunction):
             make: Callable[..., Dag] = dag
-            dag = _pack_definition(self.name, make(**{each.name: values[each.name] for each in dag.parameters}))
+            with process_environment.with_variables(dag._script_state[0]):
+                made = make(**{each.name: values[each.name] for each in dag.parameters})
+            dag = _pack_definition(self.name, made, dag._script_state)
         if self.config != FlowConfig() or folder:
             dag = self._configure(dag, folder)
         tasks = [task._replace(queue=self.queue) if task.queue == _DEFAULT_QUEUE else task for task in dag.spec.tasks]
@@ -155,26 +164,35 @@ class ShippedFlow:
         tasks = _unpack_tasks(dag)
         for task in tasks:
             self.config.apply_to(task)
+        variables, settings = _packed_state(dag)
+        if folder:
+            variables[FOLDER] = folder
         digests, payloads = pack_tasks(
-            tasks, max_bytes=MAX_TASK_BYTES, environment={FOLDER: folder} if folder else None
+            tasks, max_bytes=MAX_TASK_BYTES, environment=variables, library_settings=settings
         )
         specs = [task._replace(payload=digest) for task, digest in zip(dag.spec.tasks, digests, strict=True)]
         return replace(dag, spec=replace(dag.spec, tasks=tuple(specs)), payloads=payloads)
 
 
-def _warn_of_lost_state(workflow: Workflow) -> None:
-    if workflow.script is None:
-        return
-    variables = workflow.script.environment.items()
-    names = [name for name, text in variables if package_variables.get(os.fsencode(name)) != os.fsencode(text)]
-    with workflow.script.import_context():
-        lost = [*(name for name in names if name != REMOVED), *workflow.script.settings.values()]
-    if lost:
-        _log.warning(
-            "the script of %r sets %s, which the tasks of a flow or a registered workflow do not get; set this in the "
-            "tasks, or give them env=",
-            *(workflow.name, ", ".join(lost)),
-        )
+def _script_state(workflow: Workflow) -> ScriptState:
+    """The variables and settings that the script or program has made. Those that packages set at their import are left
+    out: they are set again, and would change the content key."""
+    script = workflow.script
+    variables = process_environment.program_variables() if script is None else script.environment
+    of_packages = {(os.fsdecode(name), os.fsdecode(text)) for name, text in package_variables.items()}
+    own = {name: text for name, text in variables.items() if (name, text) not in of_packages}
+    if script is None:
+        return own, program.library_settings()
+    with script.import_context():
+        return own, script.settings.values()
+
+
+def _with_state(function: WorkflowFunction[...], state: ScriptState) -> WorkflowFunction[...]:
+    if not any(state):  # The content key stays as it is.
+        return function
+    shipped = copy.copy(function)
+    shipped._script_state = state
+    return shipped
 
 
 def _digested(task: TaskSpec) -> TaskSpec:
@@ -187,6 +205,13 @@ def _unpack_tasks(dag: DagDefinition) -> list[BaseTask]:
     return [bundles[spec.payload].task(spec.name) for spec in dag.spec.tasks]
 
 
-def _pack_definition(workflow_name: str, dag: Dag) -> DagDefinition:
+def _packed_state(dag: DagDefinition) -> tuple[dict[str, str], dict[str, bytes]]:
+    """All bundles of a dag have the same."""
+    bundle = next(iter(dag.payloads.values()), None)
+    return ({}, {}) if bundle is None else Bundle(bundle).environment_and_settings()
+
+
+def _pack_definition(workflow_name: str, dag: Dag, state: ScriptState) -> DagDefinition:
     dag.workflow_name = workflow_name
-    return pack_dag(workflow_name, dag).dags[dag.name]
+    variables, settings = state
+    return pack_dag(workflow_name, dag, code=CodeSource(None, None, variables, settings=settings)).dags[dag.name]

@@ -10,11 +10,11 @@ import re
 import sys
 import time
 from codecs import BOM_UTF8
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager, suppress
 from functools import cache
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import Any, AnyStr, NamedTuple
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
@@ -145,6 +145,30 @@ def set_variables(variables: Mapping[str, str]) -> None:
     os.environ.update((name, text) for name, text in variables.items() if name != REMOVED)
     if pinned_variables:
         os.environ.update(pinned_variables)
+
+
+@contextmanager
+def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    """Within the block, this process has the variables for tasks."""
+    removed = filter(None, variables.get(REMOVED, "").split("="))
+    wanted = {**dict.fromkeys(removed), **variables}
+    before = {name: os.environ.get(name) for name in wanted}
+    assign(os.environ, wanted.items())
+    try:
+        yield
+    finally:
+        assign(os.environ, before.items())
+
+
+def assign(environ: MutableMapping[AnyStr, AnyStr], variables: Iterable[tuple[AnyStr, AnyStr | None]]) -> None:
+    """Change `os.environ` or `os.environb`, and the time zone with it. None removes a variable."""
+    for name, text in variables:
+        if text is None:
+            environ.pop(name, None)
+        else:
+            environ[name] = text
+    if not IS_WINDOWS:
+        time.tzset()
 
 
 def patch_dotenv_search(module: Any) -> None:

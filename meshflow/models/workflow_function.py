@@ -37,6 +37,9 @@ T = TypeVar("T")
 
 _KEYWORD_KINDS = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
+ScriptState = tuple[Mapping[str, str], Mapping[str, object]]
+"""The environment variables that a script has set, and its settings and seeds."""
+
 
 class WorkflowFunction(Generic[P]):
     """A function with the decorator `@workflow`. Calling it returns the dag; submitting it creates the dag and starts a
@@ -44,6 +47,8 @@ class WorkflowFunction(Generic[P]):
 
     warm = False
     defaults: Mapping[str, Any] = MappingProxyType({})
+    _script_state: ScriptState = ({}, {})
+    """Only the copy in a flow has one, because it is called far from its script."""
 
     def __init__(
         self,

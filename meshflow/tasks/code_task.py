@@ -5,17 +5,17 @@ arguments. It runs in the process of the task.
 """
 
 import inspect
-import os
 import sys
 import traceback
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import chdir, contextmanager, nullcontext
+from collections.abc import Callable, Collection, Mapping
+from contextlib import chdir, nullcontext
 from copy import deepcopy
 from pkgutil import resolve_name
 from typing import Any, Unpack
 
 from meshflow.errors import AbortWorkflow, StopTask, UsageError
 from meshflow.interpreter import annotations
+from meshflow.interpreter.process_environment import with_variables
 from meshflow.models.action import Action
 from meshflow.models.coroutines import completed
 from meshflow.models.datastore import DataStoreDocument
@@ -141,7 +141,7 @@ class FunctionTask(Step):
 
     def _call_function(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
         try:
-            with _environment(self._env):
+            with with_variables(self._env):
                 return completed(func(*bound.args, **bound.kwargs))
         except (StopTask, AbortWorkflow):
             raise
@@ -195,18 +195,3 @@ class FunctionTask(Step):
             f"parameter {parameter!r} of task {self.name!r} has no default, and neither the executor nor the run has "
             f"a value named {source!r}"
         )
-
-
-@contextmanager
-def _environment(env: Mapping[str, str]) -> Iterator[None]:
-    """Set these environment variables in this process, which runs one task at a time."""
-    before = {name: os.environ.get(name) for name in env}
-    os.environ.update(env)
-    try:
-        yield
-    finally:
-        for name, value in before.items():
-            if value is None:
-                os.environ.pop(name, None)
-            else:
-                os.environ[name] = value

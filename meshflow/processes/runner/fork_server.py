@@ -129,7 +129,7 @@ def _read_imports(fileno: int) -> Imports:
 
 def _enter(interpreter: Interpreter, node_name: str, setup: ServerSetup) -> None:
     """Does not return if it has another Python."""
-    preload.set_variables(os.environ, [(name, text or None) for name, text in interpreter.variables])
+    process_environment.assign(os.environ, [(name, text or None) for name, text in interpreter.variables])
     if interpreter.python:
         from meshflow.processes.runner import other_python
 
@@ -174,7 +174,7 @@ def _read_node_settings() -> str | None:
         return None
     node_name, sys.path[:], environment, prelude = json.loads(data)
     exec(prelude, {})  # It may have been started before its node had pinned the code.
-    preload.set_variables(os.environ, environment.items())
+    process_environment.assign(os.environ, environment.items())
     return str(node_name)
 
 

@@ -19,15 +19,16 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, wraps
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
-from typing import Any, AnyStr, NoReturn
+from typing import Any, NoReturn
 
 from meshflow.dependencies.observer import observer
 from meshflow.interpreter.loaded_modules import is_installed, spec_of
+from meshflow.interpreter.process_environment import assign
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp
 
@@ -220,7 +221,7 @@ def run_environment(variables: Mapping[bytes, bytes | None], folder: bytes) -> I
     that imports set stay."""
     before = {name: os.environb.get(name) for name in variables}
     with ExitStack() as undo:
-        set_variables(os.environb, variables.items())
+        assign(os.environb, variables.items())
         with suppress(OSError):  # The folder may be on another host.
             undo.callback(os.chdir, os.getcwd())
             os.chdir(folder)
@@ -233,17 +234,7 @@ def run_environment(variables: Mapping[bytes, bytes | None], folder: bytes) -> I
             undo.callback(stream.flush)
         yield
         untouched = [(name, text) for name, text in before.items() if os.environb.get(name) == variables[name]]
-        set_variables(os.environb, untouched)
-
-
-def set_variables(environ: MutableMapping[AnyStr, AnyStr], variables: Iterable[tuple[AnyStr, AnyStr | None]]) -> None:
-    """Change `os.environ` or `os.environb`, and the time zone with it. None removes a variable."""
-    for name, text in variables:
-        if text is None:
-            environ.pop(name, None)
-        else:
-            environ[name] = text
-    time.tzset()
+        assign(os.environb, untouched)
 
 
 def abort() -> NoReturn:
