@@ -93,8 +93,9 @@ def headlines() -> str:
             times = [seconds[f"{system}, {row}"] for system in (OURS, "Dask", "Ray")]
             cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
             lines.append(f"| {title} | {' | '.join(cells)} |")
-    commits = " and ".join(_result(question)["commit"] for question in _HEADLINES)
-    return "\n".join([*lines, "", f"Medians, measured at commit {commits}."]) + "\n"
+    one, four = (f"commit {each['commit']} on {each['machine']['processor']}" for each in map(_result, _HEADLINES))
+    origin = f"Medians; compare them only within a row. One host: {one}. Four hosts: {four}."
+    return "\n".join([*lines, "", textwrap.fill(origin, 120)]) + "\n"
 
 
 def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
