@@ -323,6 +323,12 @@ def test_failed_attempt_shows_node_exit_cause_user_frames_and_last_output(run: R
     assert run("logs", "bash/pot", "--errors").exit_code == 4
 
 
+def test_logs_name_the_timeout_before_its_stack(run: Run, mesh: FakeMesh) -> None:
+    reason = 'ran longer than its timeout of 5 s\nStack (most recent call last):\n  File "scan.py", line 3, in put'
+    begin(mesh, TaskStarted(0, 1, 1, OWNER), TaskEnded(0, 1, State.FAILED, reason=reason))
+    assert run("logs", "bash", "--errors").stdout.splitlines()[1:] == reason.splitlines()
+
+
 def test_logs_filter_by_dag_run_and_mapped_task(run: Run, mesh: FakeMesh) -> None:
     split = TaskEnded(0, 1, State.COMPLETED, rows=(Value(),))
     begin(mesh, split, output={"put[0]": "one\n", "print": "two\n"})

@@ -130,7 +130,9 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
         name = f"{event.dag}/{event.name} {event.label}".rstrip()
         within = "" if event.workflow_id == run.id else f", in run {event.workflow_id}"
         echo(f"{name}{number} {colored(event.word)} on {event.hostname} at {at}{within}")
-        echo("\n".join(failure_lines(event.reason.partition("\n")[2] or f"{event.reason}\n{crash}", last)))
+        summary, _, details = event.reason.partition("\n")
+        text = details if summary in details else f"{summary}\n{details or crash}"
+        echo("\n".join(failure_lines(text, last)))
     if not failed:
         hint(f"no task of run {run.id} has failed")
 
