@@ -218,6 +218,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     local = [entry.address for entry in folder.peers()]
     # Names are resolved once, here. ZeroMQ would do it in the thread that serves every connection.
     seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored, *locator.seeds)]
+    _warn_of_loopback(bind, [*options.join, *local])
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
@@ -278,6 +279,15 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
 def _bind_address(options: NodeOptions) -> Address:
     bind = parse_address(options.bind or "127.0.0.1", 0)
     return bind if bind.port else replace(bind, port=options.former_port)
+
+
+def _warn_of_loopback(bind: Address, peers: Sequence[str]) -> None:
+    outer = [peer for peer in peers if not resolve(parse_address(peer)).is_loopback]
+    if outer and resolve(bind).is_loopback:
+        log_problem(
+            f"this node listens only on loopback, but joins a mesh at {outer[0]}; nodes of other hosts cannot reach it "
+            "unless you start it with --bind and an address of this host"
+        )
 
 
 def _refuse_outdated(seeds: Sequence[str], mesh: str, ring: KeyRing, limits: TransportSettings) -> None:
