@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
+from meshflow.client.program_values import ARGUMENT, differing_values, variables_of
 from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
 from meshflow.core.retry.changes import CHANGED, DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
@@ -92,9 +93,9 @@ class PlannedRetry:
         revision = None
         if same_code and arguments:
             raise NotRetryable("arguments can be changed only together with the code; leave out --same-code")
+        reloader = _Reloader(client, old, self._run)
         if not same_code:
             try:
-                reloader = _Reloader(client, old, self._run)
                 revision = reloader.revision(arguments or {})
                 self._submission = reloader.submission
                 self._other_python = reloader.other_python
@@ -104,7 +105,7 @@ class PlannedRetry:
                     raise NotRetryable(
                         f"run {old.run} cannot run with other arguments: {problem}; submit it again"
                     ) from None
-        self._old_run = old.run
+        self._old_run, self._doubts = old.run, reloader.doubts
         inspector, current = None, self._submission
         if current is not None:
             code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
@@ -145,7 +146,7 @@ class PlannedRetry:
     @property
     def doubts(self) -> tuple[str, ...]:
         """Sentences about results that may differ from those of a new run."""
-        return self._plan.doubts
+        return (*self._doubts, *self._plan.doubts)
 
     def start(self) -> RunHandle:
         """Create the new run. Raises as `RunHandle.retry`."""
@@ -201,6 +202,7 @@ class _Reloader:
         self._old_spec: WorkflowSpec | None = None
         self.submission: Submission | None = None
         self.other_python = ""
+        self.doubts: tuple[str, ...] = ()
 
     def revision(self, changes: Mapping[str, Any]) -> Revision:
         """The submission for the new run. `changes` are arguments that replace those of the old run.
@@ -219,6 +221,8 @@ class _Reloader:
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
+        if submitted.path and not self._old.source:
+            self._compare_with_program(submission, changes)
         record, requests = creation_requests(submission, self._new, time.time())
         *preceding, create = requests
         assert isinstance(create, CreateRun), create
@@ -231,6 +235,32 @@ class _Reloader:
         }
         is_gone = isinstance(self._client.ask(GetField(self._old.run, "meta", "")), Refused)
         return Revision(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
+
+    def _compare_with_program(self, submission: Submission, changes: Mapping[str, Any]) -> None:
+        """Name the values that differ from those of the program that has submitted the old run.
+
+        Raises:
+            _CannotReload: variables differ, and nobody has changed anything.
+        """
+        script = getattr(submission.recipe and submission.recipe.workflow, "script", None)
+        if script is None or self.other_python:
+            return
+        labels, variables = set[str](), variables_of(script)
+        for name, dag in submission.dags.items():
+            if isinstance(data := self._client.ask(GetBlob(self._old.run, f"dag/{name}")), bytes):
+                with suppress(PeerError):  # The retry will report the error.
+                    labels |= differing_values(wire.decode(DagDefinition, data).spec, dag.spec, variables)
+        of_modules = ", ".join(sorted(each for each in labels if not each.startswith(ARGUMENT))[:_MAX_LISTED])
+        is_edited = submission.snapshot is None or submission.snapshot.name != self._old.snapshot
+        if of_modules and not is_edited and not changes:
+            self.doubts = (f"{of_modules}: the values of the run are used; for new ones, run its program again.",)
+            raise _CannotReload("its files are unchanged, and loading them gives other values than its program had")
+        may_lose_arguments = not changes and b"__main__" in script.source
+        if named := ", ".join(sorted(labels)[:_MAX_LISTED]) if may_lose_arguments else of_modules:
+            self.doubts = (
+                f"{named}: not as in the run. What its program has set below `if __name__`, or taken from its own "
+                "arguments, is not repeated; --same-code keeps it.",
+            )
 
     def _submitted(self) -> Submitted:
         data = self._client.ask(GetBlob(self._old.run, "workflow"))

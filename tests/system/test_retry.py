@@ -663,3 +663,43 @@ def test_a_setting_does_not_repeat_a_command_and_python_keeps_the_variables_of_i
     retry = mesh.client().run(printed.decode().strip()).retry()
     assert finish(retry) is State.COMPLETED, retry.reason
     assert (ran(mesh), retry.result()) == ({}, "on")
+
+
+GAINS = """\
+import os, sys
+import model
+from meshflow import Client, task, workflow
+
+OFFSET = float(sys.argv[1]) if sys.argv[1:] else 0
+
+@task
+def scale(x):
+    assert x < 2 or os.path.exists("WORK/mended")
+    return x * model.GAIN + OFFSET
+
+@workflow
+def gains():
+    return scale.map([1, 2])
+
+if __name__ == "__main__":
+    model.GAIN = 5
+    with Client() as client:
+        run = client.submit(gains, keep_going=True)
+        run.wait()
+        print(run.id)
+"""
+
+
+def test_values_that_only_the_program_has_set_are_kept_or_named(mesh: RealMesh) -> None:
+    mesh.write("model.py", "GAIN = 1")
+    path = mesh.write("gains.py", GAINS.replace("WORK", str(mesh.work)))
+    command = [sys.executable, path, "100"]
+    printed = subprocess.check_output(command, env=mesh.environment, cwd=mesh.work, timeout=PATIENCE_S)
+    run = mesh.client().run(printed.decode().strip())
+    (mesh.work / "mended").touch()
+    with pytest.warns(UserWarning, match=r"GAIN in model\.py, OFFSET in gains\.py: the values of the run are used"):
+        assert run.retry().result(timeout=PATIENCE_S) == [105, 110]
+
+    path.write_text(path.read_text().replace("x * model", "-x * model"))
+    (doubt,) = run.plan_retry().doubts
+    assert doubt.startswith("GAIN in model.py, OFFSET in gains.py: not as in the run")
