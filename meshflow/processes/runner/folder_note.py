@@ -33,7 +33,7 @@ _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.ch
 
 
 def _both(folder: str, users: str) -> str:
-    lack = "" if os.path.isdir(users) else ", which that host lacks"
+    lack = "" if os.path.isdir(users) else ", which that host lacks; only code travels, so first copy or share it"
     return f"{folder} (the folder of their node, not {users}{lack})"
 
 
