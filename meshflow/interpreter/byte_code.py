@@ -101,6 +101,11 @@ def query_variables(code: CodeType) -> tuple[str, ...]:
     return tuple(name for text in texts for name in _AT_NAME.findall(text))
 
 
+def makes_calls(code: CodeType) -> bool:
+    """Whether the code calls a function."""
+    return any(dis.opname[operation].startswith("CALL") for operation in code.co_code[::2])
+
+
 def reads_names(code: CodeType) -> bool:
     """Whether the code may use the names of functions."""
     return mentions(code, _NAMES)

@@ -23,11 +23,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
+from types import FunctionType
 from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError, WorkflowImportError
 from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, process_environment
+from meshflow.interpreter.byte_code import makes_calls
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
 from meshflow.models.task_series import NAME, find_series
@@ -191,6 +193,8 @@ class Bundle:
         """The snapshot that was active when the code was created; None: there was none."""
         self._make_code: Callable[[], list[object]] | None = None
         """None before the first task is created."""
+        self.may_draw = True
+        """False: its functions call nothing, so they draw no random numbers. Seeding would take longer than they."""
         self._patches: module_state.Patches | None = None
         self._copiers: dict[str, Callable[[], object]] = {}
         """For mapped tasks whose instances need not be unpickled (`Step.copier`)."""
@@ -230,6 +234,9 @@ class Bundle:
             packed, code = (is_instance and self._instances.get(name)) or self._tasks[name], self._make_code()
             if is_first:
                 self._patches = module_state.find_patches(code, (self._code, active))
+                self.may_draw = not code or any(
+                    type(each) is not FunctionType or makes_calls(each.__code__) for each in code
+                )
             module_state.current, self._last_code = self._patches, code
             if active is not None:
                 active.code = code

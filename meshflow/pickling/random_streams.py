@@ -10,11 +10,15 @@ further one a copy that is seeded from this state and their count (`UseCounter`)
 
 Invariants:
 1. The numbers of a task depend only on these two, and not on its process, its attempt, or earlier tasks.
-2. Without a seed, or without an identity, they come from the system.
+2. Without a seed, they depend on the *attempt*, which includes the run. So no others have them, but `meshflow debug`.
+3. Otherwise they come from the system: in calls, in forks of a task, and for the global generator of torch, which uses
+   only 32 bits of a seed.
 """
 
+import _random
 import ast
 import copy
+import os
 import random
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -107,6 +111,8 @@ class Stream(NamedTuple):
 
     generator: Any
     seed: str
+    place: str = ""
+    """Its module and its number there; empty: it is in none."""
 
 
 def _adapter(value: object) -> _Adapter | None:
@@ -197,6 +203,8 @@ def watch() -> None:
 
         module.bit_generator.randbits = record_entropy
         _watch_global(module, is_seeded_already=module.mtrand._rand._bit_generator._seed_seq is None)
+        if _attempt:
+            _seed_numpy_for_attempt(module)
 
     def watch_torch(module: Any) -> None:
         for path in ("manual_seed", "random.manual_seed"):
@@ -206,6 +214,8 @@ def watch() -> None:
     _watch_global(random, is_seeded_already=any(map(_seeds, user_code.outlines())))
     once_imported("numpy.random", watch_numpy)
     once_imported("torch", watch_torch)
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_forget_attempt)
 
 
 def _seeds(source: Outline) -> bool:
@@ -311,7 +321,7 @@ def seeded_streams(generators: Iterable[object]) -> list[Stream]:
 def next_call_numbers(streams: Iterable[Stream]) -> dict[str, int]:
     """The identity of the next call that may draw from these generators: how many calls had each of them before."""
     found = {}
-    for generator, seed in streams:
+    for generator, seed, _ in streams:
         found[seed] = before = _counts.pop(id(generator), (None, 0))[1]
         _counts[id(generator)] = generator, before + 1
     if len(_counts) > _MAX_COUNTED:
@@ -367,16 +377,51 @@ _global_streams: dict[str, Stream] = {}
 
 _identity: str | Mapping[str, int] = ""
 """The name of the task; or the numbers of the call, by seed."""
+_attempt = ""
+"""The `attempt_name` of the task; empty: it is no task."""
 
 
-def begin(identity: str | Mapping[str, int], code: Iterable[Stream] = ()) -> None:
+def attempt_name(run: str, task: str, number: int) -> str:
+    """What tells an attempt at a task of a dag run from all others."""
+    return f"{run}/{task}#{number}"
+
+
+def begin(identity: str | Mapping[str, int], code: Iterable[Stream] = (), attempt: str = "") -> None:
     """A task or call begins. `code` are the generators of its code, unless that is yet to be unpickled."""
-    global _identity
-    _identity = identity
+    global _identity, _attempt
+    _identity, _attempt = identity, attempt
     code_streams[:] = code
     if code_streams or _module_streams or _global_streams:
         for stream in _all_streams():
             _reseed(stream)
+
+
+def seed_from_attempt() -> None:
+    """The task is loaded. Give the generators that have no seed the numbers of its attempt. They still count as
+    unseeded, so this goes past the functions that `watch` has wrapped."""
+    for number, stream in enumerate(reversed(code_streams)):  # The first task of a process has spare ones in front.
+        if not stream.seed:
+            _seed(stream.generator, _derive_seed(_attempt, number))
+    if "random" not in _global_streams:
+        generator = GLOBAL["random"](random)
+        _random.Random.seed(generator, _derive_seed(_attempt, "random"))
+        generator.gauss_next = None
+    if "numpy.random" in sys.modules and "numpy.random" not in _global_streams:
+        _seed_numpy_for_attempt(sys.modules["numpy.random"])
+
+
+def _seed_numpy_for_attempt(module: Any) -> None:
+    generator, number = GLOBAL["numpy.random"](module), _derive_seed(_attempt, "numpy.random")
+    try:
+        generator.seed(memoryview(number.to_bytes(_SEED_BYTES)).cast("I").tolist())  # Much faster than `_seed`.
+    except TypeError:  # After `set_bit_generator`.
+        _seed(generator, number)
+
+
+def _forget_attempt() -> None:
+    """Otherwise the forks of a task would draw the same numbers from what they import."""
+    global _attempt
+    _attempt = ""
 
 
 @stored_as("meshflow.models.streams", "_made")
@@ -392,11 +437,11 @@ def reseed_shared(values: Iterable[object]) -> None:
         _restore_stream(generator, _digest(generator))
 
 
-def register_generators(variables: Iterable[object]) -> None:
+def register_generators(module: str, variables: Iterable[object]) -> None:
     """From now on, the generators in these variables of a module give each task its own stream."""
-    for generator in (each for value in variables for each in generators_in(value)):
+    for number, generator in enumerate(each for value in variables for each in generators_in(value)):
         if id(generator) not in _module_streams:
-            stream = _module_streams[id(generator)] = Stream(generator, seed_of(generator))
+            stream = _module_streams[id(generator)] = Stream(generator, seed_of(generator), f"{module}/{number}")
             _reseed(stream)
 
 
@@ -460,7 +505,7 @@ def identity() -> str:
 
 def used_identity() -> str:
     """The same as `identity` if the task has drawn from a seeded stream; otherwise empty."""
-    for generator, seed in _all_streams() if code_streams or _module_streams or _global_streams else ():
+    for generator, seed, _ in _all_streams() if code_streams or _module_streams or _global_streams else ():
         if seed:
             _reseed(Stream(fresh := copy.deepcopy(generator), seed))
             if _digest(fresh) != _digest(generator):
@@ -478,7 +523,12 @@ def _process_streams() -> list[Stream]:
 
 def _reseed(stream: Stream) -> None:
     own = _identity if isinstance(_identity, str) else _identity.get(stream.seed, "")
-    _seed(stream.generator, _derive_seed(stream.seed, own) if stream.seed and own != "" else randbits(8 * _SEED_BYTES))
+    if stream.seed and own != "":
+        _seed(stream.generator, _derive_seed(stream.seed, own))
+    elif stream.place and _attempt:
+        _seed(stream.generator, _derive_seed(_attempt, f"{stream.place} {own}"))
+    else:
+        _seed(stream.generator, randbits(8 * _SEED_BYTES))
 
 
 def _derive_seed(seed: str, identity: object) -> int:

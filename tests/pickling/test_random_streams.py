@@ -1,5 +1,6 @@
 """The streams of random numbers of tasks; `tests/system/test_script_settings.py` has real ones."""
 
+import os
 import pickle
 import random
 from collections.abc import Callable, Iterator
@@ -38,7 +39,7 @@ def test_random_looking_seed_counts_as_seeded(make: Callable[..., Any]) -> None:
 def test_import_time_draws_are_same_in_every_task_and_leave_task_stream_unchanged(make: Callable[..., Any]) -> None:
     def draws(name: str, *, is_importing: bool = True) -> tuple[float, float]:
         random_streams.begin(name)
-        random_streams.register_generators([generator := make(1)])
+        random_streams.register_generators("model", [generator := make(1)])
         generator.random()
         with random_streams.importing("table"):
             of_import = generator.random() if is_importing else 0.0
@@ -47,6 +48,21 @@ def test_import_time_draws_are_same_in_every_task_and_leave_task_stream_unchange
 
     assert draws("a")[0] == draws("b")[0]
     assert draws("a")[1] == draws("a", is_importing=False)[1] != draws("b")[1]
+
+
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
+def test_forks_of_a_task_do_not_get_the_same_numbers_from_a_module() -> None:
+    random_streams.begin("fit", attempt="run/fit#1")
+    source, sink = os.pipe()
+    for _ in range(2):
+        if not (child := os.fork()):
+            random_streams.register_generators("model", [generator := random.Random()])
+            os.write(sink, generator.randbytes(8))
+            os._exit(0)
+        os.waitpid(child, 0)
+    assert os.read(source, 8) != os.read(source, 8)
+    os.close(source)
+    os.close(sink)
 
 
 @pytest.mark.parametrize("make", MAKERS)

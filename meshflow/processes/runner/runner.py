@@ -494,12 +494,15 @@ class TaskRunner:
         if bundle is None:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
-        random_streams.begin(f"{self._dag_name}/{name}")
+        attempt = random_streams.attempt_name(job.attempt.run, name, job.attempt.attempt)
+        random_streams.begin(f"{self._dag_name}/{name}", (), attempt)
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.record_code(digest, bundle.pop_code())
         self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, Mappable):
             bind_row(task, job, files)
+        if bundle.may_draw:
+            random_streams.seed_from_attempt()
         return task
 
 

@@ -149,7 +149,7 @@ def apply_pending() -> None:
             name = next(iter(_pending))
             if (module := sys.modules.get(name)) is not None:
                 _apply_to(module)
-                random_streams.register_generators([*vars(module).values()])
+                random_streams.register_generators(name, [*vars(module).values()])
                 _share_units(module)
                 if name in _by_module:
                     settings.reapply()
