@@ -1,5 +1,9 @@
-"""A task in this terminal: under the debugger, under the profiler, or as a shell with its commands."""
+"""A task in this terminal: under the debugger, under the profiler, or as a shell with its commands.
 
+This may run in the Python of a declared environment, which has no click.
+"""
+
+import asyncio
 import bdb
 import cProfile
 import faulthandler
@@ -16,19 +20,15 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from types import TracebackType
+from types import CoroutineType, FrameType, TracebackType
 from typing import Any
 
-import click
-
-from meshflow.cli.base import hint, is_terminal
-from meshflow.client.debugging.recorded_task import RecordedTask
-from meshflow.client.debugging.replay import Replay, at_most_once_error, replaying
+from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
+from meshflow.client.debugging.replay import Replay, replaying
 from meshflow.client.debugging.shell import has_shell, open_shell
 from meshflow.client.exit_codes import ExitCode
 from meshflow.errors import MeshflowError
 from meshflow.passwords import hide_passwords
-from meshflow.session.runs.handle import RunHandle
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _PROFILE_LINES = 30
@@ -36,47 +36,50 @@ _FOLDER = re.compile(r"\(relative paths start at (.*?)\)")
 _IMPORTING = re.compile(r"importlib|<module>|builtins\.(exec|__import__|__build_class__)|\b(_imp|marshal)\.")
 
 
-def debug_here(
-    run: RunHandle, task: str | None, *, same_code: bool, profile: bool = False, rerun_at_most_once: bool = False
-) -> int:
-    """Run a task, and return the exit code of the command. Raises as `RunHandle.debug`, but no error of the task."""
-    recorded = RecordedTask(run, task, hint, same_code=same_code)
-    if recorded.is_at_most_once and not rerun_at_most_once:
-        if not is_terminal():
-            raise at_most_once_error(recorded)
-        click.confirm(f"task {recorded.name!r} has at_most_once; run it again?", abort=True, err=True)
+def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) -> int:
+    """Run a task, and return the exit code of the command."""
+    tell = caller.tell
     code = "the current code" if recorded.is_edited else "the code of the run"
-    hint(f"task {recorded.name!r} of run {recorded.run.id}, with {code}")
+    tell(f"task {recorded.name!r} of run {recorded.run}, with {code}")
     if recorded.reason.startswith("ran longer than its timeout"):
-        hint("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
+        tell("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
     with suppress(OSError, ValueError):  # Its output may be no file.
         faulthandler.enable()
-    with replaying(recorded, hint) as replay, _threads_at_interrupt():
+    with replaying(recorded, caller) as replay, _threads_at_interrupt():
         if (found := _FOLDER.search(recorded.reason)) and found[1] != os.getcwd():
-            hint(f"note: on its node, relative paths started at {found[1]}; here they start at {os.getcwd()}")
+            tell(f"note: on its node, relative paths started at {found[1]}; here they start at {os.getcwd()}")
         try:
             if has_shell(replay) and not profile:
-                return open_shell(replay, lambda text: click.echo(text, err=True))  # Not wrapped, to be copied.
+                return open_shell(replay, _print_error)  # Not wrapped, to be copied.
             value = replay.call(partial(_profiling, lists_functions=not has_shell(replay)) if profile else nullcontext)
         except BaseException as error:  # Also `sys.exit`, and Ctrl-C in a task that hangs.
-            return _examine(error, replay, opens_debugger=not profile)
+            return _examine(error, replay, tell, opens_debugger=not profile)
         shown = reprlib.Repr()
         shown.maxstring = shown.maxother = 500
-        hint(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
+        tell(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
     return ExitCode.OK
+
+
+def _print_error(text: str) -> None:
+    sys.stdout.flush()
+    print(text, file=sys.stderr, flush=True)
 
 
 @contextmanager
 def _threads_at_interrupt() -> Iterator[None]:
-    """Ctrl-C only reaches the main thread, which may just wait for the one that hangs."""
+    """Ctrl-C only reaches the main thread, which may just wait for the one that hangs, or in its event loop."""
 
     def interrupt(*_: object) -> None:
         frames = sys._current_frames()
         for thread in left_threads():
             if frame := frames.get(thread.ident or 0):
                 stack = "".join(traceback.format_stack(frame))
-                click.echo(
-                    hide_passwords(f"\nStack of thread {thread.name} (most recent call last):\n{stack}"), err=True
+                _print_error(hide_passwords(f"\nStack of thread {thread.name} (most recent call last):\n{stack}"))
+        with suppress(RuntimeError):  # It has no event loop.
+            for task in asyncio.all_tasks():
+                stack = "".join(traceback.StackSummary.extract(_awaits(task.get_coro())).format())
+                _print_error(
+                    hide_passwords(f"\nStack of {task.get_name()} of asyncio (most recent call last):\n{stack}")
                 )
         raise KeyboardInterrupt
 
@@ -87,27 +90,33 @@ def _threads_at_interrupt() -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
+def _awaits(coroutine: object) -> Iterator[tuple[FrameType, int]]:
+    while isinstance(coroutine, CoroutineType) and coroutine.cr_frame is not None:
+        yield coroutine.cr_frame, coroutine.cr_frame.f_lineno
+        coroutine = coroutine.cr_await
+
+
 def left_threads() -> list[threading.Thread]:
     """The threads for which Python would wait at its end."""
     return [each for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
 
 
-def _examine(error: BaseException, replay: Replay, *, opens_debugger: bool) -> int:
+def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger: bool) -> int:
     """Show an error of the task, and open the debugger where it was raised."""
     modules = [frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)]
     if isinstance(error, bdb.BdbQuit) or (isinstance(error, SystemExit) and modules[-1] == "pdb"):
         return ExitCode.INTERRUPTED  # The user has quit at a breakpoint.
     trace = _from_user_code(error.__traceback__)
     if trace is None and isinstance(error, MeshflowError):
-        hint(hide_passwords("; ".join([f"error: {error}", *getattr(error, "__notes__", ())])))
+        tell(hide_passwords("; ".join([f"error: {error}", *getattr(error, "__notes__", ())])))
         return ExitCode.RUN_FAILED
     trace = trace or error.__traceback__
-    click.echo(hide_passwords("".join(traceback.format_exception(type(error), error, trace))), err=True, nl=False)
+    _print_error(hide_passwords("".join(traceback.format_exception(type(error), error, trace))).rstrip("\n"))
     if opens_debugger:
         if replay.staging is not None:
             with suppress(OSError):
                 os.chdir(replay.staging.top)
-        hint("the debugger is at the error:  p NAME prints a value, u goes to the caller, h helps, q ends")
+        tell("the debugger is at the error:  p NAME prints a value, u goes to the caller, h helps, q ends")
         pdb.post_mortem(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
     return ExitCode.RUN_FAILED
 
@@ -141,7 +150,7 @@ def _profiling(*, lists_functions: bool) -> Iterator[None]:
             yield
     finally:
         user, system, child_user, child_system, wall = map(operator.sub, os.times(), before)
-        click.echo(f"{wall:.2f} s; CPU: {user + system:.2f} s in Python, {child_user + child_system:.2f} s in programs")
+        print(f"{wall:.2f} s; CPU: {user + system:.2f} s in Python, {child_user + child_system:.2f} s in programs")
         if lists_functions:
             _print_functions(profiler)
 
@@ -156,7 +165,7 @@ def _print_functions(profiler: cProfile.Profile) -> None:
         elif not _is_own(file) and not _IMPORTING.search(f"{file} {name}"):
             place = file.partition("-packages/")[2] or os.path.basename(file)
             rows.append((total, own, calls, f"{name}  {place}:{line}" if line else name))
-    click.echo(f"{'total s':>9}{'own s':>9}{'calls':>10}  function")
+    print(f"{'total s':>9}{'own s':>9}{'calls':>10}  function")
     for total, own, calls, text in sorted(rows, reverse=True)[:_PROFILE_LINES]:
         if total >= 0.001:
-            click.echo(f"{total:9.3f}{own:9.3f}{calls:10}  {text}")
+            print(f"{total:9.3f}{own:9.3f}{calls:10}  {text}")

@@ -385,7 +385,7 @@ class Client(Session):
 
     def _debug(self, run: RunHandle, task: str | None, **options: bool) -> Any:
         require_linux("debugging a task")
-        from meshflow.client.debugging.replay import debug_task
+        from meshflow.client.debugging.start import debug_task
 
         return debug_task(run, task, **options)
 

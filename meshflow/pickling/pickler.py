@@ -686,7 +686,7 @@ def _closure_variables(value: object) -> Mapping[str, object]:
     return {**used.globals, **used.nonlocals}
 
 
-def format_error(exc: Exception) -> str:
+def format_error(exc: BaseException) -> str:
     """An error in one line, with its type."""
     # Locks, queues and values of `multiprocessing`, which processes of one pool inherit.
     hint = "; one of a multiprocessing.Manager() can be sent" if "through inheritance" in str(exc) else ""

@@ -316,8 +316,100 @@ def test_large_inputs_outlive_the_node_on_which_the_task_failed(mesh: RealMesh) 
     for same_code in (False, True):
         with pytest.raises(ValueError, match=re.escape("(2, 6000000, 300000, 2000000)")):
             run.debug(same_code=same_code)
-    with pytest.raises(NotFound, match="no longer stored: the result of 'flat'"):
-        run.debug("size")
+    assert run.debug("size") == 200_000
+
+
+LOST = """
+import os, random
+from meshflow import task, workflow
+
+@task(queue="far")
+def frames():
+    if os.path.exists("broken"):
+        raise OSError("no detector")
+    return [random.randbytes(6_000_000) for _ in range(3)]
+
+@task(queue="far")
+def flip(frame):
+    return frame[::-1]
+
+@task(queue="far")
+def head(frame):
+    return frame[:8]
+
+@task(queue="far")
+def ends(frames):
+    return [frame[-8:] for frame in frames]
+
+@workflow
+def lost():
+    flipped = flip.map(frames())
+    return head.map(flipped), ends(flipped)
+"""
+
+
+def test_inputs_that_are_gone_are_made_again(mesh: RealMesh, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    mesh.start("home")
+    mesh.await_ready()
+    mesh.start("far", ["far"])
+    mesh.await_ready("far")
+    run = mesh.client().submit(mesh.write("lost.py", LOST))
+    heads, ends = run.result(timeout=4 * PATIENCE_S)
+    mesh.stop("far")
+    assert run.debug("ends") == ends
+    code, output = typing(mesh, "", "debug", run.id, "head[1]")
+    assert (code, ": frames, flip, flip[1]." in output, repr(heads[1]) in output) == (0, True, True), output
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "broken").touch()
+    with pytest.raises(NotFound, match="'frames' is no longer stored, and the task fails here: OSError: no detector"):
+        run.debug("flip[0]")
+
+
+UNSEEDED = """
+import random
+from meshflow import task, workflow
+import debugged_noise
+
+first, second = random.Random(), random.Random()
+
+def draw(before=None):
+    import numpy
+    return [random.gauss(), numpy.random.normal(), first.random(), second.random(), debugged_noise.rng.random()]
+
+@task(retries=1)
+def unlucky(before):
+    print(*draw())
+    raise ValueError(*draw())
+
+@workflow
+def unseeded():
+    last = task(draw, name="next")(task(draw, name="start")())
+    unlucky(last)
+    return last, [task(draw, name=f"same{number}")() for number in range(4)], task(draw).map(range(2))
+"""
+
+
+def test_numbers_without_a_seed_are_repeated_only_in_debug(calm: RealMesh) -> None:
+    calm.write("debugged_noise.py", "import random\nrng = random.Random()")
+    names = ["start", "next", "same0", "same1", "same2", "same3", "draw[0]", "draw[1]"]
+    runs = [failed(calm, "unseeded", UNSEEDED) for _ in range(2)]
+    drawn = [number for run in runs for name in names for number in run.result(name)]
+    drawn += [float(word) for run in runs for line in run.logs(task="unlucky") for word in line.text.split()]
+    assert len(set(drawn)) == len(drawn) == 2 * 10 * 5
+    with pytest.raises(ValueError, match=r"\d") as raised:
+        runs[0].debug()
+    assert str(raised.value) in runs[0].view().dags["unseeded:1"].tasks[2].reason
+    retried = runs[0].retry()
+    retried.wait(4 * PATIENCE_S)
+    assert [retried.debug(name, same_code=True) for name in names] == [runs[0].result(name) for name in names]
+
+
+def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
+    run = calm.client().map_durable(lambda width, area: area // width, [4, 2, 0, 1], area=8, calls_per_task=3)
+    run.wait(PATIENCE_S)
+    assert (run.debug("1"), run.debug("call=3")) == (4, 8)
+    code, output = typing(calm, "p width, area\n", "debug", run.id)
+    assert (code, "(Pdb) (0, 8)" in output) == (3, True), output
 
 
 def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:
@@ -358,9 +450,18 @@ def threads():
         os.kill(os.getpid(), signal.SIGINT)
     thread.join()
 
+async def settle():
+    if "debug" in sys.argv:
+        threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGINT)).start()
+        await asyncio.Event().wait()
+
+@task
+async def waits():
+    await settle()
+
 @workflow
 def odd():
-    crash(), group(), threads(), NotebookTask("report", {notebook!r})()
+    crash(), group(), threads(), waits(), NotebookTask("report", {notebook!r})()
 """
 
 
@@ -373,6 +474,8 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     assert "'THETA'" in typing(calm, "p motor.upper()\n", "debug", run.id, "group")[1]
     code, output = typing(calm, "q\n", "debug", run.id, "threads")
     assert (code, "in stuck" in output, "its timeout, which does not apply" in output) == (3, True, True), output
+
+    assert "in settle\n    await asyncio.Event().wait()" in typing(calm, "q\n", "debug", run.id, "waits")[1]
 
     before = files_in(tmp_path)
     assert tmp_path / "fit.out.ipynb" in before

@@ -16,6 +16,7 @@ from tests.environments.packages import conda_package, requirements_file, task_w
 from tests.patience import PATIENCE_S
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually
+from tests.system.test_debug import typing
 
 
 def python_with(folder: Path, **packages: str) -> str:
@@ -305,6 +306,40 @@ def test_tasks_and_steps_of_one_run_have_their_own_environments(project: RealMes
     requirements_file(project.work / "new.txt", "gauge==1.0")
     assert result_of(project, "submit", "two.py") == ("1.0", "1.0", "1.0\n1.0")
     assert sorted((project.work / "calls").read_text().split()) == ["1.0", "2.0", "3.0"], "cached by their packages"
+
+
+DEBUGGED = """
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
+
+@task(environment="old.txt")
+def load():
+    import gauge
+    return gauge.__version__ * 100_000
+
+@task(environment="new.txt")
+def fit(text, *, store):
+    import gauge
+    store.set("seen", text[:3])
+    return 1 / (store.get("width") - 1)
+
+@workflow
+def debugged(width=1):
+    fit(load()), ShellTask("show", "gauge", environment="next.txt")()
+"""
+
+
+def test_tasks_are_debugged_in_their_environments(project: RealMesh) -> None:
+    project.write("debugged.py", DEBUGGED.replace("- 1", "+ 1"))
+    assert project.cli("submit", "debugged.py", "--wait").returncode == 0
+    project.write("debugged.py", DEBUGGED)
+    code, output = typing(project, "p store.get('seen'), gauge.__version__\n", "debug", "@last", "fit")
+    assert (code, "run here first" in output, "(Pdb) ('1.0', '2.0')" in output) == (3, True, True), output
+    assert "\n3.0\n" in typing(project, "gauge\n", "debug", "@last", "show")[1]
+    project.environment["XDG_CACHE_HOME"] += "-of-laptop"
+    shutil.rmtree(project.work / "wheels")
+    output = typing(project, "", "debug", "@last", "show", "--same-code")[1]
+    assert "gets the packages and programs of this host, because the environment 'next.txt' cannot be made" in output
 
 
 def test_module_computes_its_values_with_the_packages_of_the_environment(project: RealMesh) -> None:

@@ -2,12 +2,17 @@
 
 import os
 import sys
+from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, mesh_options, open_reader
+from meshflow.cli.base import command, hint, is_terminal, mesh_options, open_reader
 from meshflow.cli.completion import runs
 from meshflow.views.references import LAST
+
+if TYPE_CHECKING:
+    from meshflow.session.runs.handle import RunHandle
 
 
 @command("debug")
@@ -23,10 +28,10 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
     breakpoint(). For a task that runs commands, open a shell with its input files and its environment.
 
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). TASK is a name such as fit, 'fit[3]'
-    or main:2/fit; the default is the first that has failed. The run, its data store, the cache and volumes do not
-    change.
+    or main:2/fit, or the number of a call of map_durable; the default is the first that has failed. The run, its data
+    store, the cache and volumes do not change.
     """
-    from meshflow.cli.debugger import debug_here, left_threads
+    from meshflow.cli.debugger import left_threads
 
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
@@ -36,3 +41,22 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
         sys.stdout.flush()
         os._exit(code)
     ctx.exit(code)
+
+
+def debug_here(
+    run: "RunHandle", task: str | None, *, same_code: bool, profile: bool = False, rerun_at_most_once: bool = False
+) -> int:
+    """Run a task, and return the exit code of the command. Raises as `RunHandle.debug`, but no error of the task."""
+    from meshflow.cli.debugger import run_in_terminal
+    from meshflow.client.debugging.environment import in_environment
+    from meshflow.client.debugging.start import prepare, refuse_at_most_once
+
+    def consent(name: str) -> None:
+        if rerun_at_most_once:
+            return
+        if not is_terminal():
+            refuse_at_most_once(name)
+        click.confirm(f"task {name!r} has at_most_once; run it again?", abort=True, err=True)
+
+    recorded, caller = prepare(run, task, hint, consent, same_code=same_code)
+    return in_environment(partial(run_in_terminal, profile=profile), recorded, caller, run.session.config)

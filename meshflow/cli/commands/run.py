@@ -181,7 +181,7 @@ def _follow(
                 "long as the command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
             ) from None
         if debug and state is State.FAILED:
-            from meshflow.cli.debugger import debug_here
+            from meshflow.cli.commands.debug import debug_here
 
             debug_here(run, None, same_code=True)
         return exit_code_for_state(state)

@@ -1,38 +1,44 @@
 """What a run has kept of one of its tasks: its inputs and its code. This only reads from the store."""
 
+import dataclasses
 import shlex
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
 from meshflow.core.retry.changes import CHANGED, align_fingerprints, changes
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.rows import whole
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.packing.submission import Submission
-from meshflow.pickling.buffers import view_of
 from meshflow.pickling.pickler import Large
+from meshflow.pickling.random_streams import attempt_name
+from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
-from meshflow.protocol.keys import part_of
-from meshflow.protocol.records import RunRecord, State, TaskEnded, Value
-from meshflow.protocol.requests import GetBlob, LoadRun, ReadLog
+from meshflow.protocol.records import RunRecord, State, TaskEnded
+from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
+from meshflow.protocol.structs import replace
 from meshflow.session.runs.data import fetcher
+from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.explanation import TaskFinder
 from meshflow.session.runs.handle import RunHandle
-from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.memory_file import MemoryFile
+from meshflow.tasks.calls_task import calls_of
 from meshflow.views.references import Ambiguous, NotFound, check_task
-from meshflow.views.run import DagView
+from meshflow.views.run import DagView, RunView
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
 
-Tell = Callable[[str], object]
+Tell = Callable[[str], None]
 """Shows a sentence to the user."""
 
 
@@ -69,66 +75,114 @@ def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int
     return find_task(flows[task.name], None) if task.name in flows else (run, dag, place)
 
 
-class _Fold(DagRun):
-    """Notes the inputs of one task at its end, after which a run forgets them."""
+def find_call(run: RunHandle, name: str | None) -> tuple[str | None, int | None]:
+    """In a run of `map_durable`, the task that has made the call with this number, and the place of the call in it.
+    None: the first call that has failed. All other names stay as they are, and have no place."""
+    view = run.view()
+    if not has_calls(view):
+        return name, None
+    if name is None and not failures(view.dags):
+        name = next((row.input for row in run.rows() if row.state == State.FAILED.value), None)
+    number = (name or "").removeprefix("call=")
+    for task in view.tasks:
+        if number.isdecimal() and int(number) in calls_of(task.name):
+            return task.name, calls_of(task.name).index(int(number))
+    return name, None
 
-    place = -1
-    given: tuple[Input, ...] | None = None
+
+class _Fold(DagRun):
+    """Notes the inputs of tasks at their ends, after which a run forgets them."""
+
+    def __init__(self, spec: DagSpec, *, keep_going: bool, is_wanted: Callable[[int], bool]) -> None:
+        super().__init__(spec, keep_going=keep_going)
+        self._is_noted = is_wanted
+        self.given: dict[int, tuple[Input, ...]] = {}
 
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
-        if entry.task == self.place and all(parent in self.ends for parent, _ in self.parents(self.place)):
-            self.given = self.inputs(self.place)
+        if self._is_noted(entry.task) and all(parent in self.ends for parent, _ in self.parents(entry.task)):
+            self.given[entry.task] = self.inputs(entry.task)
         super()._become_final(entry, cause)
 
 
-class RecordedTask:
-    """One task of a run, with the edited code or that of the run."""
+class Caller(NamedTuple):
+    """What a task needs of the program that debugs it, while it runs."""
 
-    def __init__(self, run: RunHandle, name: str | None, tell: Tell, *, same_code: bool) -> None:
-        """Raises: as `RunHandle.debug`."""
-        self.run, self.dag, place = find_task(run, name)
-        self._client = cast("Client", run.session)
-        self.name = self.dag.tasks[place].name
-        self.reason = self.dag.tasks[place].reason
-        stored = self._client.ask(GetBlob(self.run.id, f"dag/{self.dag.dag}"))
-        if not isinstance(stored, bytes):
-            raise NotFound(f"the code of run {self.run.id} has been removed; submit the workflow again")
-        definition = wire.decode(DagDefinition, stored)
-        fold = self._read_log(definition.spec, place)
-        shape = fold.tasks.shapes[place]
-        workflow = self._client.ask(GetBlob(self.run.id, "workflow"))
-        is_loader = isinstance(workflow, bytes) and wire.decode(WorkflowSpec, workflow).loader == self.dag.dag
-        if shape.is_remover or is_loader or self.run.record.has_parts:
-            raise UsageError(f"task {self.name!r} is MeshFlow's own, and would change files or runs; name another one")
-        self.defined_as = fold.mapped_name(place) or self.name
-        self.needs = fold.needs.of(place, shape)
-        self.job = self._job(fold, place)
-        self._edited: Submission | None = None
-        if not same_code:
-            self._edited, why_not = current_submission(self._client, self.run.record)
-            if why_not:
-                tell(f"the code is that of the run: {why_not}")
-        if self._edited is not None and self._is_renumbered(self._edited, definition.spec):
-            tell(f"the code is that of the run: the task has not changed, but {self.name!r} now names another one")
-            self._edited = None
-        if self._edited is not None:
-            old, definition = definition.spec, self._edited_dag(self._edited, definition.spec)
-            if change := _change(old, definition.spec, self.defined_as):
-                tell(f"since the run, the task has {change}")
-        (own,) = (each for each in definition.spec.tasks if each.name == self.defined_as)
-        self.payload = definition.payloads[own.payload]
-        self.profile = definition.spec.profile_for(own.payload)
-        self.is_at_most_once = shape.at_most_once or own.at_most_once
+    tell: Tell
+    ask: Callable[[Request], Answer]
+    """Reads from the store."""
+    fetch_data: Fetch
+    """Large data of its code and arguments."""
+
+
+@dataclass(frozen=True)
+class RecordedTask:
+    """One task of a run, with the edited code or that of the run. It can be sent to another process."""
+
+    run: RunId
+    run_arguments: Mapping[str, Any]
+    dag: str
+    defined_as: str
+    job: SingleJob
+    payload: bytes
+    code: bytes | None
+    """The packed files from which it imports; None: it has none, or they are gone."""
+    is_edited: bool
+    """Whether the code was loaded again."""
+    is_at_most_once: bool
+    reason: str
+    attempt_name: str
+    """That from which it has got its random numbers."""
+    call: int | None = None
+    """The place of the only call that it is to make, if it is a task of `map_durable`."""
+    large_inputs: Mapping[str, bytes | MemoryFile] = field(default_factory=dict)
+    """The values of its job that are not inline, by their keys."""
 
     @property
-    def is_edited(self) -> bool:
-        """Whether the code was loaded again."""
-        return self._edited is not None
+    def name(self) -> str:
+        """Its name in its dag."""
+        return self.job.name
 
-    def _read_log(self, spec: DagSpec, place: int) -> _Fold:
-        fold, since = _Fold(spec, keep_going=self.dag.keep_going), 0
-        fold.place = place
-        while batches := self._client.ask(ReadLog(self.dag.run, since)):
+
+class RecordedDag:
+    """A dag run whose tasks are to run here."""
+
+    def __init__(self, run: RunHandle, view: DagView, tell: Tell) -> None:
+        """Raises NotFound: its code has been removed."""
+        self.run, self.view, self._tell = run, view, tell
+        self._client = cast("Client", run.session)
+        stored = self._client.ask(GetBlob(run.id, f"dag/{view.dag}"))
+        if not isinstance(stored, bytes):
+            raise NotFound(f"the code of run {run.id} has been removed; submit the workflow again")
+        self._definition = wire.decode(DagDefinition, stored)
+        self._edited: Submission | None = None
+        self._earlier: dict[RunId, RunView] = {}
+        self.caller = Caller(tell, self._client.ask, self._fetch_data)
+
+    def task(self, place: int, *, same_code: bool) -> RecordedTask:
+        """The task that is to be debugged, without its large inputs. Raises as `RunHandle.debug`."""
+        fold = self._read_log(lambda each: each == place)
+        task = self._task(fold, place)
+        workflow = self._client.ask(GetBlob(self.run.id, "workflow"))
+        is_loader = isinstance(workflow, bytes) and wire.decode(WorkflowSpec, workflow).loader == self.view.dag
+        if fold.tasks.shapes[place].is_remover or is_loader or self.run.record.has_parts:
+            raise UsageError(f"task {task.name!r} is MeshFlow's own, and would change files or runs; name another one")
+        return task if same_code else self._with_edited_code(task)
+
+    def producer(self, name: str) -> RecordedTask:
+        """Another task, with the code of the run."""
+        return self._task(self._whole_log, self._places[name])
+
+    @cached_property
+    def _whole_log(self) -> _Fold:
+        return self._read_log(lambda _: True)
+
+    @cached_property
+    def _places(self) -> dict[str, int]:
+        return {task.name: place for place, task in enumerate(self.view.tasks)}
+
+    def _read_log(self, is_wanted: Callable[[int], bool]) -> _Fold:
+        fold, since = _Fold(self._definition.spec, keep_going=self.view.keep_going, is_wanted=is_wanted), 0
+        while batches := self._client.ask(ReadLog(self.view.run, since)):
             assert isinstance(batches, tuple)
             for batch in batches:
                 for entry in batch.entries:
@@ -136,75 +190,91 @@ class RecordedTask:
             since = batches[-1].seq + 1
         return fold
 
-    def _job(self, fold: _Fold, place: int) -> SingleJob:
-        try:
-            inputs = fold.inputs(place) if fold.given is None else fold.given
-        except KeyError:
-            raise NotFound(f"the inputs of task {self.name!r} were lost with a node; retry the run first") from None
+    def _task(self, fold: _Fold, place: int) -> RecordedTask:
         shape = fold.tasks.shapes[place]
-        fields: dict[str, Any] = {"name": self.name, "queue": shape.queue, "payload": shape.payload, "inputs": inputs}
-        fields |= {"attempt": Attempt(self.dag.run, place, 1, 1), "workflow": self.run.record.workflow}
-        if self.defined_as != self.name:
-            return InstanceJob(**fields, mapped=self.defined_as)
-        record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.dag.run))
-        return TaskJob(**fields, persist=True, initial=record.data if isinstance(record, RunRecord) else None)
+        return RecordedTask(
+            run=self.run.id,
+            run_arguments=self.run.record.arguments,
+            dag=self.view.name,
+            defined_as=fold.mapped_name(place) or self.view.tasks[place].name,
+            job=self._job(fold, place),
+            payload=self._definition.payloads[shape.payload],
+            code=self._code,
+            is_edited=False,
+            is_at_most_once=shape.at_most_once,
+            reason=self.view.tasks[place].reason,
+            attempt_name=self._attempt_name(place),
+        )
 
-    def _is_renumbered(self, edited: Submission, old: DagSpec) -> bool:
-        """The names of tasks in a loop shift when an element is added, as when a new file has arrived."""
-        if (dag := edited.dags.get(self.dag.dag)) is None:
-            return False
-        (own,) = (each for each in old.tasks if each.name == self.defined_as)
-        names = [each.name for each in dag.spec.tasks if own.fingerprint and each.fingerprint == own.fingerprint]
-        return bool(names) and own.name not in names
+    def _job(self, fold: _Fold, place: int) -> SingleJob:
+        name, shape = self.view.tasks[place].name, fold.tasks.shapes[place]
+        try:
+            inputs = fold.given[place] if place in fold.given else fold.inputs(place)
+        except KeyError:
+            raise NotFound(f"the inputs of task {name!r} were lost with a node; retry the run first") from None
+        fields: dict[str, Any] = {"name": name, "queue": shape.queue, "payload": shape.payload, "inputs": inputs}
+        fields |= {"attempt": Attempt(self.view.run, place, 1, 1), "workflow": self.run.record.workflow}
+        fields |= {"profile": fold.profile_of(shape), "needs": fold.needs.of(place, shape)}
+        if mapped := fold.mapped_name(place):
+            return InstanceJob(**fields, mapped=mapped)
+        record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.view.run))
+        return TaskJob(**fields, initial=record.data if isinstance(record, RunRecord) else None)
 
-    def _edited_dag(self, edited: Submission, old: DagSpec) -> DagDefinition:
-        dag = edited.dags.get(self.dag.dag)
-        if dag is None or _wiring(dag.spec, self.defined_as) != _wiring(old, self.defined_as):
-            raise UsageError(
-                f"the edited workflow has no task {self.defined_as!r} with the inputs that it had in the run; use "
-                f"--same-code (in Python same_code=True), or first: meshflow retry {self.run.id}"
-            )
-        return dag
+    def _attempt_name(self, place: int) -> str:
+        """A task that a retry has kept has run in an earlier run."""
+        dag, task, earlier = self.view, self.view.tasks[place], self.run.record.retry_of
+        with suppress(NotFound, KeyError, StopIteration):  # That run is gone, or the task had another name there.
+            while task.is_reused and earlier is not None:
+                if earlier not in self._earlier:
+                    self._earlier[earlier] = self._client.run(earlier).view()
+                dag, earlier = self._earlier[earlier].dags[dag.name], self._earlier[earlier].retry_of
+                task = next(each for each in dag.tasks if each.name == task.name)
+        return attempt_name(dag.run, task.name, task.log_attempt)
 
-    def code(self) -> bytes | None:
-        """The packed files from which the task imports; None: it has none, or they are gone."""
-        if self._edited is not None:
-            return self._edited.snapshot.pack()[0] if self._edited.snapshot else None
+    @cached_property
+    def _code(self) -> bytes | None:
         snapshot = self.run.record.snapshot
         answer = self._client.ask(GetBlob(RunId(snapshot), FILES)) if snapshot else None
         return answer if isinstance(answer, bytes) else None
 
-    def fetch_data(self, key: str, size_bytes: int) -> Large | MemoryFile | None:
-        """Large data of its code and arguments."""
+    def _with_edited_code(self, task: RecordedTask) -> RecordedTask:
+        edited, why_not = current_submission(self._client, self.run.record)
+        old, dag = self._definition.spec, edited.dags.get(self.view.dag) if edited else None
+        if dag is not None and _is_renumbered(old, dag.spec, task.defined_as):
+            edited, why_not = None, f"the task has not changed, but {task.name!r} now names another one"
+        if edited is None:
+            if why_not:
+                self._tell(f"the code is that of the run: {why_not}")
+            return task
+        if dag is None or _wiring(dag.spec, task.defined_as) != _wiring(old, task.defined_as):
+            raise UsageError(
+                f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; use "
+                f"--same-code (in Python same_code=True), or first: meshflow retry {self.run.id}"
+            )
+        if change := _change(old, dag.spec, task.defined_as):
+            self._tell(f"since the run, the task has {change}")
+        self._edited = edited
+        (own,) = (each for each in dag.spec.tasks if each.name == task.defined_as)
+        return dataclasses.replace(
+            task,
+            job=replace(task.job, profile=dag.spec.profile_for(own.payload)),
+            payload=dag.payloads[own.payload],
+            code=edited.snapshot.pack()[0] if edited.snapshot else None,
+            is_edited=True,
+            is_at_most_once=task.is_at_most_once or own.at_most_once,
+        )
+
+    def _fetch_data(self, key: str, size_bytes: int) -> Large | MemoryFile | None:
         if self._edited is not None and key in self._edited.data:
             return self._edited.data[key]
         return fetcher(self._client, self.run.id)(key, size_bytes)
 
-    def large_inputs(self) -> dict[str, MemoryFile]:
-        """The inputs that are not in the log, by their keys.
 
-        Raises:
-            NotFound: one of them is no longer stored.
-        """
-        values = [(each.task, each.value) for each in self.job.inputs if not each.count]
-        if isinstance(self.job, TaskJob) and self.job.initial is not None:
-            values.append(("", self.job.initial))
-        return {value.blob: self._fetch(task, value) for task, value in values if value.blob or not value.inline}
-
-    def _fetch(self, task: str, value: Value) -> MemoryFile:
-        found = self._client.mesh.fetch(self.dag.run, whole(value)) if value.blob else None
-        if found is None:
-            what = f"the result of {task!r}" if task else "the data of its dag"
-            what = "its element of the list" if task == self.defined_as else what
-            raise NotFound(
-                f"an input of task {self.name!r} is no longer stored: {what}; a large value goes with its node, or "
-                "when the tasks that use it have completed",
-                "submit the workflow with --keep-data, and debug the new run; persist=True keeps a result",
-            )
-        if part := part_of(value.blob):
-            content = memoryview(found) if isinstance(found, bytes) else view_of(found)
-            return write_memory_file([content[part.offset : part.offset + part.size_bytes]])
-        return write_memory_file([found]) if isinstance(found, bytes) else found
+def _is_renumbered(old: DagSpec, new: DagSpec, name: str) -> bool:
+    """The names of tasks in a loop shift when an element is added, as when a new file has arrived."""
+    (own,) = (each for each in old.tasks if each.name == name)
+    names = [each.name for each in new.tasks if own.fingerprint and each.fingerprint == own.fingerprint]
+    return bool(names) and name not in names
 
 
 def _change(old: DagSpec, new: DagSpec, name: str) -> str:

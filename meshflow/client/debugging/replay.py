@@ -7,7 +7,6 @@ Invariants:
 
 import copy
 import linecache
-import logging
 import os
 import shutil
 import sys
@@ -20,12 +19,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from meshflow.client.debugging.recorded_task import RecordedTask, Tell
+from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
 from meshflow.errors import UsageError
 from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
 from meshflow.models import job_needs, task_notes
+from meshflow.models.coroutines import completed
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
@@ -33,18 +33,19 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, value_of
 from meshflow.notebooks.notebook_task import NotebookTask
 from meshflow.packing.bundles import Bundle
+from meshflow.packing.calls import unpack_flat
 from meshflow.packing.datasets import dump_inline
-from meshflow.pickling import class_states, random_streams, run_data
+from meshflow.pickling import buffers, class_states, random_streams, run_data
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
-from meshflow.protocol.profile import profile_of
 from meshflow.protocol.resources import CPUS, amounts_of
-from meshflow.session.runs.handle import RunHandle
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import unpack_files
 from meshflow.sources.state import settings
 from meshflow.system.host_resources import THREAD_VARIABLES
+from meshflow.system.memory_file import write_memory_file
+from meshflow.tasks.calls_task import CallsTask
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_call import CallableStep
@@ -52,45 +53,31 @@ from meshflow.tasks.step_files import StepFiles
 from meshflow.volumes import diversion
 from meshflow.volumes.volume import Volume
 
-_log = logging.getLogger(__name__)
-
-
-def debug_task(run: RunHandle, task: str | None, *, same_code: bool, rerun_at_most_once: bool) -> Any:
-    """`RunHandle.debug`."""
-    recorded = RecordedTask(run, task, _log.warning, same_code=same_code)
-    if recorded.is_at_most_once and not rerun_at_most_once:
-        raise at_most_once_error(recorded)
-    with replaying(recorded, _log.warning) as replay:
-        return replay.call()
-
-
-def at_most_once_error(recorded: RecordedTask) -> UsageError:
-    """The refusal of a task that must not run twice."""
-    return UsageError(
-        f"task {recorded.name!r} has at_most_once; to run it again, use --rerun-at-most-once (in Python "
-        "rerun_at_most_once=True)"
-    )
-
 
 class Replay:
     """A task that is ready to run here."""
 
-    def __init__(self, recorded: RecordedTask, bundle: Bundle, folder: Path, tell: Tell) -> None:
+    def __init__(self, recorded: RecordedTask, bundle: Bundle, folder: Path, caller: Caller) -> None:
         self.folder = folder
         """For its files."""
         self.staging: LocalStaging | None = None
-        self._job, self._files, run = recorded.job, recorded.large_inputs(), recorded.run
-        random_streams.begin(f"{recorded.dag.name}/{recorded.name}")
+        self._job, self._call, run = recorded.job, recorded.call, recorded.run
+        self._files = {
+            key: write_memory_file([each]) if isinstance(each, bytes) else each
+            for key, each in recorded.large_inputs.items()
+        }
+        random_streams.begin(f"{recorded.dag}/{recorded.name}", attempt=recorded.attempt_name)
         self.task: BaseTask = bundle.task(recorded.defined_as, isinstance(self._job, InstanceJob))
         if importer.active is not None:
             os.environ["PYTHONPATH"] = importer.active.python_path
         if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
             bind_row(self.task, self._job, self._files)
+        random_streams.seed_from_attempt()
         self.is_split = isinstance(self._job, TaskJob) and self.task.splits is not None
-        """Whether it is a map that has failed before it had instances."""
-        self._store = DataStoreDocument(LocalDocument(run, tell).perform, run.id, recorded.fetch_data)
-        self._signal = TaskSignal(LocalSignals(tell), recorded.dag.name)
-        self._context = TaskContext(recorded.name, recorded.dag.name, self._job.workflow, run.id, os.uname().nodename)
+        """Whether it is a map, which makes the rows of its instances."""
+        self._store = DataStoreDocument(LocalDocument(recorded, caller).perform, run, caller.fetch_data)
+        self._signal = TaskSignal(LocalSignals(caller.tell), recorded.dag)
+        self._context = TaskContext(recorded.name, recorded.dag, self._job.workflow, run, os.uname().nodename)
         if isinstance(self.task, Step) and self.task.has_files:
             vars(self.task)["_staged"] = self._staged
 
@@ -104,17 +91,35 @@ class Replay:
     def call(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> Any:
         """Run the task within `around`, and return its result. Raises what it raises."""
         if self.is_split:
-            assert isinstance(self.task, Mappable)
-            assert isinstance(self._job, TaskJob)
-            split = split_of(self.task, self._job, self._files)[1]
-            return split and split.rows
+            return self.split()[1]
+        if isinstance(self.task, CallsTask):
+            with around():
+                return self._make_calls(self.task)
+        return value_of(self.run(around)[0])
+
+    def split(self) -> tuple[bytes, list[tuple[Any, ...]]]:
+        """The pickled result of a map, and its rows."""
+        assert isinstance(self.task, Mappable)
+        assert isinstance(self._job, TaskJob)
+        outcome, split = split_of(self.task, self._job, self._files)
+        assert isinstance(outcome.value, bytes)
+        return outcome.value, split.rows if split else []
+
+    def _make_calls(self, task: CallsTask) -> Any:
+        """On a node, their errors would be results."""
+        calls = unpack_flat(task._calls)
+        chosen = map(buffers.load, calls if self._call is None else [calls[self._call]])
+        results = [completed(task._function(*arguments, **(keywords or {}))) for arguments, keywords in chosen]
+        return results if self._call is None else results[0]
+
+    def run(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> tuple[MultiTaskData, bytes]:
+        """The result of the task, and its pickle. One that cannot be pickled fails a task, too."""
         arguments = self.arguments()
         with around():
             action, raised = self.task._run_with_callbacks(*arguments)
         if raised is not None:
             raise raised
-        dump_inline(action.data, max_bytes=sys.maxsize)  # A result that cannot be pickled fails a task, too.
-        return value_of(action.data)
+        return action.data, dump_inline(action.data, max_bytes=sys.maxsize)
 
     def stage(self, data: MultiTaskData) -> LocalStaging:
         """The files of the task, which is a step."""
@@ -127,32 +132,31 @@ class Replay:
 
 
 @contextmanager
-def replaying(recorded: RecordedTask, tell: Tell) -> Iterator[Replay]:
+def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = False) -> Iterator[Replay]:
     """Within the block, this process is like a task process that has loaded the task. Files that it writes stay in a
-    new folder, of which the user is told.
+    new folder, of which the user is told. `keeps_sources`: afterwards, tracebacks go on showing the lines that ran,
+    which may differ from those in the files.
 
     Raises: as `RunHandle.debug`.
     """
     if importer.provider is not None:
         raise UsageError("a task cannot be debugged within another task")
-    if declared := profile_of(recorded.profile).environment:
-        tell(f"the task has the environment {declared.name!r}, but here it gets the packages and programs of this one")
-    bundle, code = Bundle(recorded.payload), recorded.code()
+    bundle, code, tell = Bundle(recorded.payload), recorded.code, caller.tell
     with ExitStack() as stack:
         folder = stack.enter_context(_scratch_folder(tell))
-        stack.enter_context(_restored_process(keeps_sources=not recorded.is_edited))
+        stack.enter_context(_restored_process(keeps_sources=keeps_sources))
         stack.enter_context(_without_modules_of(code))
-        stack.enter_context(run_data.fetched_by(recorded.fetch_data))
+        stack.enter_context(run_data.fetched_by(caller.fetch_data))
         stack.callback(importer.activate, None)
         importer.provider = importer.SnapshotProvider(lambda _: code, lambda: folder / "code")
         diversion.volume = Volume("debug", str(folder / "saved"))
-        job_needs.granted = recorded.needs
+        job_needs.granted = recorded.job.needs
         variables, library_settings = bundle.environment_and_settings()
         process_environment.set_variables(variables)
-        if cpus := amounts_of(recorded.needs).get(CPUS):
+        if cpus := amounts_of(recorded.job.needs).get(CPUS):
             os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(cpus)))
         _import_libraries(library_settings)
-        replay = Replay(recorded, bundle, folder, tell)
+        replay = Replay(recorded, bundle, folder, caller)
         try:
             yield replay
         finally:
@@ -204,7 +208,6 @@ def _without_modules_of(code: bytes | None) -> Iterator[None]:
 
 @contextmanager
 def _restored_process(*, keeps_sources: bool) -> Iterator[None]:
-    """`keeps_sources`: tracebacks go on showing the lines that ran, which may differ from those in the files."""
     variables, cwd, path, has_seed = dict(os.environ), current_folder(), [*sys.path], dict(random_streams.has_seed)
     generators = [find(sys.modules[name]) for name, find in random_streams.GLOBAL.items() if name in sys.modules]
     states, submitted = copy.deepcopy(generators), misfit.submitted

@@ -6,12 +6,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
 
-from meshflow.client.debugging.recorded_task import Tell
+from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
 from meshflow.core.retry.retry import is_left_out
 from meshflow.models import signal
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.requests import Answer, CreateDocument, ExtendField, GetField, Refused, Request, SetFields
-from meshflow.session.runs.handle import RunHandle
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
@@ -27,19 +26,19 @@ from meshflow.volumes.working_folder import WorkingFolder
 class LocalDocument:
     """The document of a run. A top-level field is copied into this process when it is first written."""
 
-    def __init__(self, run: RunHandle, tell: Tell) -> None:
-        self._run, self._tell = run, tell
+    def __init__(self, task: RecordedTask, caller: Caller) -> None:
+        self._run, self._arguments, self._caller = task.run, task.run_arguments, caller
         self._local = MemoryStore()
-        self._local.perform([CreateDocument(run.id, {"meta": {}, "data": {}})])
+        self._local.perform([CreateDocument(task.run, {"meta": {}, "data": {}})])
         self._copied: set[tuple[str, str]] = set()
-        self._is_gone = isinstance(run.session.ask(GetField(run.id, "meta", "name")), Refused)
+        self._is_gone = isinstance(caller.ask(GetField(task.run, "meta", "name")), Refused)
 
     def perform(self, request: Request) -> Answer:
         """As the store would."""
         match request:
             case GetField(section=section, key=key):
                 if not self._is_gone and (section, key.partition(".")[0]) not in self._copied:
-                    return self._run.session.ask(request)
+                    return self._caller.ask(request)
                 self._copy(section, key)
             case ExtendField(section=section, key=key):
                 self._copy(section, key)
@@ -53,14 +52,14 @@ class LocalDocument:
         if (section, top) in self._copied:
             return
         self._copied.add((section, top))
-        arguments = run.record.arguments if self._is_gone and section == "data" else {}
-        match run.session.ask(GetField(run.id, section, top)):
+        arguments = self._arguments if self._is_gone and section == "data" else {}
+        match self._caller.ask(GetField(run, section, top)):
             case (True, value):
-                self._local.perform([SetFields(run.id, section, {top: value})])
+                self._local.perform([SetFields(run, section, {top: value})])
             case _ if top in arguments and not is_left_out(arguments[top]):
-                self._local.perform([SetFields(run.id, section, {top: arguments[top]})])
+                self._local.perform([SetFields(run, section, {top: arguments[top]})])
             case Refused():
-                self._tell(f"the data store of the run is gone, and with it any {top!r}; --keep-data keeps it")
+                self._caller.tell(f"the data store of the run is gone, and with it any {top!r}; --keep-data keeps it")
 
 
 class LocalSignals:

@@ -31,6 +31,9 @@ import gc
 gc.disable()
 from meshflow.processes.runner import other_python
 arguments = other_python.prepare()
+import os
+for fileno in arguments[:2]:
+    os.set_inheritable(fileno, False)
 from meshflow.processes.runner import fork_server
 fork_server.main(*arguments)
 """
@@ -38,24 +41,27 @@ fork_server.main(*arguments)
 
 def enter(interpreter: "Interpreter", node_name: str, filenos: tuple[int, int]) -> NoReturn:
     """Replace this process. `filenos` are the control socket and the `Imports`."""
-    from meshflow.interpreter.installed_packages import files_of
-
-    linked = {} if interpreter.folders else {"meshflow": sys.modules["meshflow"].__path__[0], **files_of(_LINKED)}
-    setup = [node_name, filenos, interpreter.folders, interpreter.lent, interpreter.folder, linked]
     for fileno in filenos:
         os.set_inheritable(fileno, True)
     try:
-        os.execv(interpreter.python, [interpreter.python, "-P", "-c", interpreter.prelude + _START, json.dumps(setup)])
+        os.execv(interpreter.python, command(interpreter, _START, [*filenos, node_name]))
     except OSError as problem:
         print(f"{interpreter.python} cannot be started: {problem}", file=sys.stderr, flush=True)
         os._exit(1)
 
 
-def prepare() -> tuple[int, int, str]:
-    """In the other Python: set its module path. Returns the arguments of `fork_server.main`."""
-    node_name, filenos, folders, lent, folder, linked = json.loads(sys.argv[1])
-    for fileno in filenos:
-        os.set_inheritable(fileno, False)
+def command(interpreter: "Interpreter", program: str, arguments: list[object]) -> list[str]:
+    """Runs a program in the other Python. It must begin with `prepare`."""
+    from meshflow.interpreter.installed_packages import files_of
+
+    linked = {} if interpreter.folders else {"meshflow": sys.modules["meshflow"].__path__[0], **files_of(_LINKED)}
+    setup = [arguments, interpreter.folders, interpreter.lent, interpreter.folder, linked]
+    return [interpreter.python, "-P", "-c", interpreter.prelude + program, json.dumps(setup)]
+
+
+def prepare() -> Any:
+    """In the other Python: set its module path. Returns the arguments of `command`."""
+    arguments, folders, lent, folder, linked = json.loads(sys.argv[1])
     own = [entry for entry in sys.path if entry.endswith(INSTALLED)]
     sys.path[:] = dict.fromkeys([*(entry for entry in sys.path if entry not in own), *folders, *own])
     if lent:
@@ -65,7 +71,7 @@ def prepare() -> tuple[int, int, str]:
         _write_command([*folders, *lent] if lent else [], os.path.join(folder, "python"))
     except OSError as problem:
         print(f"programs on {sys.executable} can borrow no packages: {problem}", file=sys.stderr, flush=True)
-    return filenos[0], filenos[1], node_name
+    return arguments
 
 
 def _link(linked: dict[str, str], links: str) -> None:

@@ -150,10 +150,10 @@ class Interpreters:
             self._is_renewing = True
             upkeep.keep_renewing(root)
         if environment.digest not in self._children and (built := builds.find(environment, root)):
-            return Choice(_activated(built, runs_functions))
+            return Choice(interpreter_of(built, runs_functions))
 
         def made(output: bytes, problem: str) -> None:
-            found = None if problem else _activated(builds.Built.from_json(output), runs_functions)
+            found = None if problem else interpreter_of(builds.Built.from_json(output), runs_functions)
             self._finish(key, Choice(found, problem=problem))
 
         command, given = builds.make_command(environment, root)
@@ -243,7 +243,8 @@ def _better(software: Software, theirs: Installed | None) -> Choice:
     return Choice(Interpreter(theirs.digest, variables, *paths, _folder_for(paths), pinned_code.prelude), fit)
 
 
-def _activated(built: "Built", runs_functions: bool) -> Interpreter:
+def interpreter_of(built: "Built", runs_functions: bool) -> Interpreter:
+    """That for the jobs of a declared environment."""
     all_variables = built.activated(os.environ)
     variables = {name: all_variables[name] for name in built.variables}
     variables |= {ACTIVATED: " ".join(variables), ACTIVATED_PYTHON: built.python}
