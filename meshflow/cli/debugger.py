@@ -28,6 +28,7 @@ from meshflow.client.debugging.replay import Replay, replaying
 from meshflow.client.debugging.shell import has_shell, open_shell
 from meshflow.client.exit_codes import ExitCode
 from meshflow.errors import MeshflowError
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.passwords import hide_passwords
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
@@ -116,9 +117,20 @@ def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger
         if replay.staging is not None:
             with suppress(OSError):
                 os.chdir(replay.staging.top)
-        tell("the debugger is at the error:  p NAME prints a value, u goes to the caller, h helps, q ends")
-        pdb.post_mortem(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
+        tell("the debugger is at the error:  p NAME prints a value, u and d go up and down, h helps, q ends")
+        _open_debugger(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
     return ExitCode.RUN_FAILED
+
+
+def _open_debugger(trace: TracebackType | None) -> None:
+    """It starts in the innermost frame of the user's files."""
+    files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)][::-1]
+    is_users = [os.path.isabs(file) and not is_installed(file) for file in files]
+    debugger = pdb.Pdb()
+    if any(is_users) and not is_users[0]:
+        debugger.cmdqueue.append(f"up {is_users.index(True)}")
+    debugger.reset()
+    debugger.interaction(None, trace)
 
 
 def _first_of_group(error: BaseException) -> BaseException:

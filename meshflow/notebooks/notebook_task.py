@@ -237,7 +237,10 @@ class NotebookTask(Step):
         except ValueError as exc:
             raise WorkflowError(f"{str(notebook)!r} of task {self.name!r} is no notebook: {exc}") from exc
         except OSError as exc:
-            raise WorkflowError(f"the notebook of task {self.name!r} cannot be read or written: {exc}") from exc
+            text = f"the notebook of task {self.name!r} cannot be read or written: {exc}"
+            if self.has_files and not os.path.isabs(self._notebook) and not notebook.exists():
+                text += "; a step with files works in a new folder, so give an absolute path, or add it to its inputs"
+            raise WorkflowError(text) from exc
 
     def _load_results(self, values: Path) -> dict[str, Any]:
         if not self._results:

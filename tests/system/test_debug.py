@@ -292,6 +292,38 @@ def test_steps_get_their_files_and_leave_the_volume_alone(calm: RealMesh, tmp_pa
     assert (code, "'upper.txt'" in output, "retry the run" in output) == (3, True, True), output
 
 
+CHANGED = """
+import json
+from pathlib import Path
+from meshflow import ShellTask, Volume, task, workflow
+
+calibrate = ShellTask("calibrate", "echo $gain > gain.txt", outputs=["gain.txt"])
+
+@task(inputs=["gain.txt", "raw.txt"])
+def scale():
+    found = [Path(name).read_text().strip() for name in ("gain.txt", "raw.txt", "FOLDER/offset.txt")]
+    json.loads("no number")
+
+@workflow(volume=Volume("lab", "FOLDER"))
+def changed(gain=1):
+    scale(after=calibrate(gain=gain))
+"""
+
+
+def test_files_are_those_of_the_run_or_named_and_the_debugger_starts_in_the_task(
+    calm: RealMesh, tmp_path: Path
+) -> None:
+    for name in ("raw.txt", "offset.txt"):
+        (tmp_path / name).write_text("old")
+    run = failed(calm, "changed", CHANGED.replace("FOLDER", str(tmp_path)))
+    assert "warning" not in typing(calm, "", "debug", run.id)[1]
+    calm.client().submit(calm.work / "changed.py", {"gain": 7}).wait(PATIENCE_S)
+    for name in ("raw.txt", "offset.txt"):
+        (tmp_path / name).write_text("newer")
+    output = typing(calm, "p found\n", "debug", run.id, "--same-code")[1]
+    assert all(text in output for text in ("raw.txt has changed", "offset.txt has changed", "['1', 'newer', 'newer']"))
+
+
 def test_writes_and_signals_stay_here_and_at_most_once_needs_consent(calm: RealMesh) -> None:
     run = failed(calm, "nested", LIGHTFLOW)
     dags = [*run.view().dags]
@@ -482,7 +514,7 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     code, output = typing(calm, "", "debug", run.id, "report")
     assert (code, files_in(tmp_path)) == (3, before), output
     (copy,) = (calm.work / "tmp").glob("meshflow-debug-*/saved/fit.out.ipynb")
-    assert str(copy.parent) in output
+    assert str(copy) in output
     assert "ZeroDivisionError" in copy.read_text()
     shutil.rmtree(calm.work / "tmp")
 

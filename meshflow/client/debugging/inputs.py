@@ -8,7 +8,7 @@ from graphlib import TopologicalSorter
 from typing import NamedTuple
 
 from meshflow.client.debugging.environment import in_environment
-from meshflow.client.debugging.recorded_task import Caller, RecordedDag, RecordedTask
+from meshflow.client.debugging.recorded_task import Caller, RecordedDag, RecordedTask, listed
 from meshflow.client.debugging.replay import replaying
 from meshflow.core.run.rows import whole
 from meshflow.pickling import pickler
@@ -23,7 +23,6 @@ from meshflow.views.references import NotFound
 Consent = Callable[[str], object]
 """Gets the name of a task with `at_most_once`, and raises an error unless it may run again."""
 
-_MAX_NAMED = 5
 _ADVICE = "submit the workflow with --keep-data, and debug the new run; persist=True keeps a result"
 
 
@@ -50,11 +49,9 @@ def with_inputs(dag: RecordedDag, task: RecordedTask, consent: Consent) -> Recor
             names.append(producer)
     *producers, _ = TopologicalSorter(missing).static_order()
     if producers:
-        more = f" and {len(producers) - _MAX_NAMED} more" if len(producers) > _MAX_NAMED else ""
         dag.caller.tell(
-            f"an input is no longer stored, so these tasks run here first, with the code of the run: "
-            f"{', '.join(producers[:_MAX_NAMED])}{more}. If they depend on the time or on files, their results may "
-            "differ from those in the run"
+            "an input is no longer stored, so these tasks run here first, with the code of the run: "
+            f"{listed(producers)}. If they depend on the time or on a service, their results may differ"
         )
     results: dict[str, _Result] = {}
     uses = Counter(producer for each in missing.values() for producer in each)

@@ -2,7 +2,7 @@
 
 import dataclasses
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -21,6 +21,7 @@ from meshflow.pickling.random_streams import attempt_name
 from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.dependencies import Dependency, decode
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, State, TaskEnded
@@ -40,6 +41,14 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 """Shows a sentence to the user."""
+
+_MAX_LISTED = 5
+
+
+def listed(texts: Sequence[str]) -> str:
+    """The first of them, for a message."""
+    more = f" and {len(texts) - _MAX_LISTED} more" if len(texts) > _MAX_LISTED else ""
+    return ", ".join(texts[:_MAX_LISTED]) + more
 
 
 def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int]:
@@ -132,6 +141,8 @@ class RecordedTask:
     reason: str
     attempt_name: str
     """That from which it has got its random numbers."""
+    used: tuple[Dependency, ...]
+    """What it has read in the run, as far as this is known."""
     call: int | None = None
     """The place of the only call that it is to make, if it is a task of `map_durable`."""
     large_inputs: Mapping[str, bytes | MemoryFile] = field(default_factory=dict)
@@ -204,6 +215,7 @@ class RecordedDag:
             is_at_most_once=shape.at_most_once,
             reason=self.view.tasks[place].reason,
             attempt_name=self._attempt_name(place),
+            used=decode(fold.ends[place].dependencies if place in fold.ends else b"").dependencies,
         )
 
     def _job(self, fold: _Fold, place: int) -> SingleJob:

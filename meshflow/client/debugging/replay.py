@@ -12,15 +12,17 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
+from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
+from meshflow.dependencies.check import differences, own_view
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import UsageError
 from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
@@ -37,6 +39,7 @@ from meshflow.packing.calls import unpack_flat
 from meshflow.packing.datasets import dump_inline
 from meshflow.pickling import buffers, class_states, random_streams, run_data
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
+from meshflow.protocol.dependencies import Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.resources import CPUS, amounts_of
 from meshflow.sources import importer, module_state
@@ -51,7 +54,10 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import StepFiles
 from meshflow.volumes import diversion
+from meshflow.volumes.recorded_files import Volumes
 from meshflow.volumes.volume import Volume
+
+_READ = (Kind.MODULE, Kind.READ, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS)
 
 
 class Replay:
@@ -62,6 +68,7 @@ class Replay:
         """For its files."""
         self.staging: LocalStaging | None = None
         self._job, self._call, run = recorded.job, recorded.call, recorded.run
+        self._tell = caller.tell
         self._files = {
             key: write_memory_file([each]) if isinstance(each, bytes) else each
             for key, each in recorded.large_inputs.items()
@@ -72,6 +79,10 @@ class Replay:
             os.environ["PYTHONPATH"] = importer.active.python_path
         if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
             bind_row(self.task, self._job, self._files)
+        self._changed = _changed_files(recorded.used)
+        if self._changed:
+            reasons = [reason_of(each, now, *changed_entries(each, now)[:1]) for each, now in self._changed.items()]
+            caller.tell(f"warning: not all files are as they were in the run: {listed(sorted(set(reasons)))}")
         random_streams.seed_from_attempt()
         self.is_split = isinstance(self._job, TaskJob) and self.task.splits is not None
         """Whether it is a map, which makes the rows of its instances."""
@@ -124,11 +135,25 @@ class Replay:
     def stage(self, data: MultiTaskData) -> LocalStaging:
         """The files of the task, which is a step."""
         assert isinstance(self.task, Step)
-        self.staging = LocalStaging(self.task, data, self.folder / "work")
+        self.staging = LocalStaging(self.task, data, self.folder / "work", self._changed, self._tell)
         return self.staging
+
+    def written_notebooks(self) -> list[Path]:
+        """Those in its folder that are no inputs."""
+        found = [*self.folder.glob("saved/*.ipynb"), *self.folder.glob("work/**/*.ipynb")]
+        return [path for path in found if self.staging is None or not self.staging._is_input(path)]
 
     def _staged(self, data: MultiTaskData, files: StepFiles, report: str | None = None) -> AbstractContextManager[Any]:
         return self.stage(data).staged(files)
+
+
+def _changed_files(used: Sequence[Dependency]) -> dict[Dependency, str]:
+    """The files and modules that the loaded task has read in its run, and that differ here; each with its state.
+    Programs differ between most hosts."""
+    written = {each.name for each in used if each.kind in (Kind.WROTE, Kind.APPENDED, Kind.SAVED)}
+    read = [each for each in used if each.kind in _READ and each.name not in written]
+    view = own_view(CodeVersion.active())._replace(inputs=Volumes().state_of)
+    return differences([each for each in read if not each.state.endswith(" bytes")], view)
 
 
 @contextmanager
@@ -161,7 +186,8 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
             yield replay
         finally:
             if isinstance(replay.task, NotebookTask):
-                tell("to debug it, open its executed copy, which has the values of the task, in Jupyter")
+                for path in replay.written_notebooks():
+                    tell(f"its executed copy, which has the values of the task, is {path}; open it in Jupyter")
             elif replay.staging is not None:
                 replay.staging.remove_inputs()
 

@@ -65,6 +65,7 @@ def open_shell(replay: Replay, tell: Tell) -> int:
 def _commands_of(replay: Replay) -> _Commands:
     task, arguments = replay.task, replay.arguments()
     data, store = arguments[:2]
+    os.environ.setdefault("OMP_NUM_THREADS", "1")  # A node always sets it.
     os.environ.update({**task.flow_env, **task._job_env})
     if task._callback_init is not None:
         task._callback_init(*arguments)

@@ -1,7 +1,7 @@
 """What a task that is debugged gets in place of its run and its volume. It reads the real ones, and changes neither."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
@@ -10,15 +10,18 @@ from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
 from meshflow.core.retry.retry import is_left_out
 from meshflow.models import signal
 from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.requests import Answer, CreateDocument, ExtendField, GetField, Refused, Request, SetFields
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_files import StepFiles
+from meshflow.volumes.connection import version_key
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
+from meshflow.volumes.keys import is_outside
 from meshflow.volumes.output_files import record_outputs
 from meshflow.volumes.staging import Staging, inner_tree
-from meshflow.volumes.storage import Access, FileChanged, MissingFile, size_and_checksum
+from meshflow.volumes.storage import Access, FileChanged, MissingFile, Storage, size_and_checksum
 from meshflow.volumes.volume import Volume
 from meshflow.volumes.working_folder import WorkingFolder
 
@@ -85,12 +88,16 @@ class LocalSignals:
 class LocalStaging(Staging):
     """Puts the inputs of a step into a folder, where its outputs and its log stay."""
 
-    def __init__(self, step: Step, data: MultiTaskData, folder: Path) -> None:
+    def __init__(
+        self, step: Step, data: MultiTaskData, folder: Path, changed: Iterable[Dependency], tell: Tell
+    ) -> None:
+        """Of the inputs that have `changed` since the run, it takes the earlier versions that their volumes have."""
         leftovers = step._leftovers(data)
         super().__init__(
             step.name, step.volume, data, copy_inputs=step._copy_inputs, access=Access.READ, leftovers=leftovers
         )
-        self._step = step
+        self._step, self._tell = step, tell
+        self._checksums = {(each.detail, each.name): each.state for each in changed if each.kind is Kind.INPUT}
         self._working_folder = WorkingFolder()
         self._working_folder.path = str(folder)
 
@@ -106,10 +113,22 @@ class LocalStaging(Staging):
         try:
             self._prepare(files.inputs, files.outputs, str(self.top))
         except (MissingFile, FileChanged) as problem:
-            problem.add_note("if an earlier step makes this file, retry the run, and debug the new run")
+            problem.add_note(
+                "if an earlier step makes this file, retry the run, and debug the new run; if it is a temp() file, "
+                "submit the workflow with --until and the name of that step, and debug this run again"
+            )
             raise
         self._make_folders(files.log or "")
         return self.top
+
+    def _stage_external(self, name: str, storage: Storage, key: str, folder: str) -> None:
+        sha256 = self._checksums.get((storage.dependency(Kind.INPUT, key, "").detail, key))
+        earlier = storage.state(version_key(sha256)) if sha256 and not is_outside(key) else None
+        if earlier is None:
+            super()._stage_external(name, storage, key, folder)
+        else:
+            self._tell(f"the volume has kept the earlier {key!r}, so the task gets it as it was in the run")
+            self._fetch(name, FileRef(storage.volume, key, type_of_name(key), earlier.size, earlier.sha256), folder)
 
     @contextmanager
     def staged(self, files: StepFiles) -> Iterator[tuple[Path, None]]:
