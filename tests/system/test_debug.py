@@ -387,8 +387,14 @@ def test_inputs_that_are_gone_are_made_again(mesh: RealMesh, monkeypatch: pytest
     mesh.await_ready("far")
     run = mesh.client().submit(mesh.write("lost.py", LOST))
     heads, ends = run.result(timeout=4 * PATIENCE_S)
+    mesh.write(
+        "lost.py",
+        LOST.replace("return head.map(flipped), ends(flipped)", "head.map(flipped), ends(flipped), task(abs)(1)"),
+    )
+    retried = run.retry()
+    assert retried.wait(4 * PATIENCE_S) is State.COMPLETED
     mesh.stop("far")
-    assert run.debug("ends") == ends
+    assert (run.debug("ends"), retried.debug("head[2]")) == (ends, heads[2])
     code, output = typing(mesh, "", "debug", run.id, "head[1]")
     assert (code, ": frames, flip, flip[1]." in output, repr(heads[1]) in output) == (0, True, True), output
     monkeypatch.chdir(tmp_path)

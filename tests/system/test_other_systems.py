@@ -220,6 +220,13 @@ def test_a_retry_judges_files_where_they_are(laptop: Laptop, hosts: dict[str, Ho
     assert "note" in laptop.plan()
 
 
+@pytest.mark.parametrize("laptop", ["linux"], indirect=True)
+def test_debug_says_that_the_laptop_lacks_a_file(laptop: Laptop, hosts: dict[str, Host]) -> None:
+    folder = _survey(laptop, hosts["lab1"])
+    assert "'rows': 2, 'text': 'HELLO!'" in laptop.run("meshflow debug @last report")[1]
+    assert f"{folder}/note.txt is gone" in laptop.run("meshflow debug @last note", 3)[1]
+
+
 @on("darwin", "win32")
 def test_a_program_submits_retries_and_gets_a_large_result(laptop: Laptop) -> None:
     laptop.write("program.py", PROGRAM)

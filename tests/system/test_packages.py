@@ -256,6 +256,16 @@ def test_commands_run_on_nodes_without_the_packages_of_their_script(mesh: RealMe
     assert (done.returncode, "gauge" in done.stderr) == (0, False), done.stderr
 
 
+def test_debug_names_the_versions_that_the_task_had(mesh: RealMesh) -> None:
+    start(mesh, old={"gauge": "1.0"})
+    mesh.write(
+        "flow.py", "import meshflow\ndef f(_): import gauge\n@meshflow.workflow\ndef w(): meshflow.task(f).map([1, 2])"
+    )
+    assert mesh.cli("submit", "flow.py", "--wait").returncode == 0
+    mesh.command[0] = python_with(mesh.folder / "laptop", gauge="2.0")
+    assert "other versions: gauge 1.0 (now 2.0)" in mesh.cli("debug", "@last", "f[1]").stderr
+
+
 # --- declared environments ---
 
 TWO = """

@@ -9,6 +9,7 @@ import click
 
 from meshflow.cli.base import command, hint, is_terminal, mesh_options, open_reader
 from meshflow.cli.completion import runs
+from meshflow.client.exit_codes import ExitCode
 from meshflow.views.references import LAST
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def debug_here(
 ) -> int:
     """Run a task, and return the exit code of the command. Raises as `RunHandle.debug`, but no error of the task."""
     from meshflow.cli.debugger import run_in_terminal
-    from meshflow.client.debugging.environment import in_environment
+    from meshflow.client.debugging.environment import ProcessEnded, in_environment
     from meshflow.client.debugging.start import prepare, refuse_at_most_once
 
     def consent(name: str) -> None:
@@ -59,4 +60,8 @@ def debug_here(
         click.confirm(f"task {name!r} has at_most_once; run it again?", abort=True, err=True)
 
     recorded, caller = prepare(run, task, hint, consent, same_code=same_code)
-    return in_environment(partial(run_in_terminal, profile=profile), recorded, caller, run.session.config)
+    try:
+        return in_environment(partial(run_in_terminal, profile=profile), recorded, caller, run.session.config)
+    except ProcessEnded as problem:
+        hint(f"error: {problem}")
+        return ExitCode.RUN_FAILED

@@ -19,13 +19,14 @@ from typing import Any, NoReturn, TypeVar
 
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask
 from meshflow.config.config import Config
+from meshflow.environments import builds, places
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
 from meshflow.pickling.pickler import format_error
 from meshflow.processes.runner import other_python
+from meshflow.processes.supervisor.interpreters import interpreter_of
 from meshflow.protocol.profile import Interpreter, profile_of
 from meshflow.system import pinned_code
 from meshflow.system.memory_file import MemoryFile
-from meshflow.system.platforms import require_linux
 
 T = TypeVar("T")
 
@@ -37,6 +38,10 @@ from meshflow.processes.runner import other_python
 from meshflow.client.debugging.environment import main
 main(fileno)
 """
+
+
+class ProcessEnded(WorkflowError):
+    """The task has crashed its process in the declared environment."""
 
 
 def in_environment(
@@ -57,10 +62,6 @@ def in_environment(
     if profile.environment is None:
         return function(task, caller)
     try:
-        require_linux(f"the environment {profile.environment.name!r}")
-        from meshflow.environments import builds, places
-        from meshflow.processes.supervisor.interpreters import interpreter_of
-
         built = builds.make(profile.environment, places.root_of(config.settings.node.environments), caller.tell)
     except UsageError as problem:
         caller.tell(f"warning: task {task.name!r} gets the packages and programs of this host, because {problem}")
@@ -70,7 +71,7 @@ def in_environment(
             f"warning: task {task.name!r} gets the packages of this program, not those of {built.name!r}; the command "
             "`meshflow debug` runs it with these"
         )
-    if profile.runs_functions and not stays_here:
+    elif profile.runs_functions:
         pinned_code.pin()
     interpreter = interpreter_of(built, profile.runs_functions and not stays_here)
     with _activated(dict(interpreter.variables)):
@@ -112,7 +113,7 @@ def _call_in_child(interpreter: Interpreter, function: Callable[[Caller], object
                 if name == "raise":
                     raise arguments
                 own.send((number, _answer(getattr(caller, name), arguments)))
-    raise WorkflowError(f"the process of the task has ended with code {child.returncode}")
+    raise ProcessEnded(f"the process of the task has ended with code {child.returncode}")
 
 
 def _awaits_message(connection: Connection, child: "subprocess.Popen[bytes]") -> bool:

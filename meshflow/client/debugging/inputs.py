@@ -51,7 +51,7 @@ def with_inputs(dag: RecordedDag, task: RecordedTask, consent: Consent) -> Recor
     if producers:
         dag.caller.tell(
             "an input is no longer stored, so these tasks run here first, with the code of the run: "
-            f"{listed(producers)}. If they depend on the time or on a service, their results may differ"
+            f"{listed(producers)}. Their results may differ from those in the run"
         )
     results: dict[str, _Result] = {}
     uses = Counter(producer for each in missing.values() for producer in each)

@@ -21,7 +21,7 @@ from meshflow.pickling.random_streams import attempt_name
 from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.dependencies import Dependency, decode
+from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, State, TaskEnded
@@ -177,6 +177,7 @@ class RecordedDag:
         is_loader = isinstance(workflow, bytes) and wire.decode(WorkflowSpec, workflow).loader == self.view.dag
         if fold.tasks.shapes[place].is_remover or is_loader or self.run.record.has_parts:
             raise UsageError(f"task {task.name!r} is MeshFlow's own, and would change files or runs; name another one")
+        task = dataclasses.replace(task, used=(*task.used, *_packages_of_process(fold, place)))
         return task if same_code else self._with_edited_code(task)
 
     def producer(self, name: str) -> RecordedTask:
@@ -280,6 +281,16 @@ class RecordedDag:
         if self._edited is not None and key in self._edited.data:
             return self._edited.data[key]
         return fetcher(self._client, self.run.id)(key, size_bytes)
+
+
+def _packages_of_process(fold: _Fold, place: int) -> set[Dependency]:
+    """Only the first task with some code in a process notes the versions of its packages."""
+    if place not in fold.ends:
+        return set()
+    node, payload = fold.ends[place].node, fold.tasks.shapes[place].payload
+    alike = [end for each, end in fold.ends.items() if (end.node, fold.tasks.shapes[each].payload) == (node, payload)]
+    records = {end.dependencies for end in alike if may_have(end.dependencies, Kind.PACKAGE)}
+    return {each for record in records for each in decode(record).dependencies if each.kind is Kind.PACKAGE}
 
 
 def _is_renumbered(old: DagSpec, new: DagSpec, name: str) -> bool:

@@ -23,6 +23,7 @@ from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, 
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.versions import Versions
 from meshflow.errors import UsageError
 from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
@@ -83,6 +84,8 @@ class Replay:
         if self._changed:
             reasons = [reason_of(each, now, *changed_entries(each, now)[:1]) for each, now in self._changed.items()]
             caller.tell(f"warning: not all files are as they were in the run: {listed(sorted(set(reasons)))}")
+        if versions := Versions().differences(each for each in recorded.used if not each.detail):
+            caller.tell(f"warning: in the run, the task had other versions: {listed(sorted(versions.values()))}")
         random_streams.seed_from_attempt()
         self.is_split = isinstance(self._job, TaskJob) and self.task.splits is not None
         """Whether it is a map, which makes the rows of its instances."""
