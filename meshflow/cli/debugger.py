@@ -107,6 +107,7 @@ def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger
     modules = [frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(error.__traceback__)]
     if isinstance(error, bdb.BdbQuit) or (isinstance(error, SystemExit) and modules[-1] == "pdb"):
         return ExitCode.INTERRUPTED  # The user has quit at a breakpoint.
+    _drop_interrupt_handler(error.__traceback__)
     trace = _from_user_code(error.__traceback__)
     if trace is None and isinstance(error, MeshflowError):
         tell(hide_passwords("; ".join([f"error: {error}", *getattr(error, "__notes__", ())])))
@@ -120,6 +121,14 @@ def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger
         tell("the debugger is at the error:  p NAME prints a value, u and d go up and down, h helps, q ends")
         _open_debugger(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
     return ExitCode.RUN_FAILED
+
+
+def _drop_interrupt_handler(trace: TracebackType | None) -> None:
+    while trace is not None and trace.tb_next is not None:
+        code = trace.tb_next.tb_frame.f_code
+        if (code.co_filename, code.co_name) == (__file__, "interrupt"):
+            trace.tb_next = None
+        trace = trace.tb_next
 
 
 def _open_debugger(trace: TracebackType | None) -> None:

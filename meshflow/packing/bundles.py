@@ -234,9 +234,7 @@ class Bundle:
             packed, code = (is_instance and self._instances.get(name)) or self._tasks[name], self._make_code()
             if is_first:
                 self._patches = module_state.find_patches(code, (self._code, active))
-                self.may_draw = not code or any(
-                    type(each) is not FunctionType or makes_calls(each.__code__) for each in code
-                )
+                self.may_draw = _may_draw(code)
             module_state.current, self._last_code = self._patches, code
             if active is not None:
                 active.code = code
@@ -315,6 +313,13 @@ _Packed = bytes | tuple[bytes, str]
 
 _Members = list[tuple[range, _Packed]]
 """Places of tasks, and the form of each of these in a bundle."""
+
+
+def _may_draw(code: Sequence[object]) -> bool:
+    given = [
+        each for each in code if not (isinstance(each, type) and str(each.__module__).startswith("meshflow.tasks."))
+    ]
+    return not given or any(type(each) is not FunctionType or makes_calls(each.__code__) for each in given)
 
 
 def _group_by_code(

@@ -95,7 +95,10 @@ def _lines(frames: Sequence[Any]) -> list[str]:
 
 
 def _is_python(pid: int) -> bool:
-    with suppress(OSError):  # It has ended.
+    """The helpers that `multiprocessing` and joblib start before their workers do not count."""
+    with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as command:  # It may have ended.
+        if b".resource_tracker import main" in command.read():
+            return False
         return os.path.basename(os.readlink(f"/proc/{pid}/exe")).startswith("python")
     return False
 

@@ -2,6 +2,8 @@
 
 import os
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -55,6 +57,17 @@ def test_equal_stacks_are_shown_once(monkeypatch: pytest.MonkeyPatch) -> None:
         "Stack of thread a and 2 more (most recent call last):",
         '  File "/lab/motor.py", line 1, in f',
     ]
+
+
+def test_resource_trackers_leave_room_for_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    program = "from multiprocessing.resource_tracker import main; print(flush=True); main(0)"
+    command, pipe = [sys.executable, "-c", program], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe) as tracker:
+        assert tracker.stdout is not None
+        tracker.stdout.readline()
+        monkeypatch.setattr(stacks, "tree_of", lambda root: [root, tracker.pid, tracker.pid, os.getpid()])
+        monkeypatch.setattr(stacks, "_read", lambda pid: [thread("MainThread", [f"/lab/{pid}.py"])])
+        assert re.findall(r"/lab/(\d+)", stacks.stacks_of(7)) == ["7", str(os.getpid())]
 
 
 def test_deep_stack_keeps_both_ends() -> None:

@@ -45,6 +45,13 @@ def test_tasks_differing_only_in_name_pack_compactly() -> None:
     assert sum(map(len, bundles.values())) < 1000 * 24
 
 
+def test_only_code_that_calls_something_may_draw_random_numbers() -> None:
+    for callback, may_draw in ((SCRIPT["count"], False), (eval("lambda *given: given[0].sample()", SCRIPT), True)):
+        (bundle,) = map(Bundle, pack_tasks([PythonTask("fit", callback)])[1].values())
+        bundle.task("fit")
+        assert bundle.may_draw is may_draw
+
+
 def test_unpacked_tasks_keep_name_class_and_options() -> None:
     found = made([PythonTask(f"task_{number}", SCRIPT["count"], queue="gpu", retries=2) for number in range(3)])
     assert [each.name for each in found] == ["task_0", "task_1", "task_2"]

@@ -81,7 +81,7 @@ def test_generators_in_closures_and_defaults_give_each_task_its_own_stream(make:
             return draw(enclosed), draw(default), draw(keyword)
 
         random_streams.begin(name)
-        random_streams.register_generators([function])
+        random_streams.register_generators("model", [function])
         return function()
 
     assert drawn("a") == drawn("a")

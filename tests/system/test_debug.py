@@ -442,6 +442,35 @@ def test_numbers_without_a_seed_are_repeated_only_in_debug(calm: RealMesh) -> No
     assert [retried.debug(name, same_code=True) for name in names] == [runs[0].result(name) for name in names]
 
 
+PROGRAM = """
+import meshflow
+
+GAIN = 1
+
+@meshflow.task
+def scale():
+    return GAIN * 5
+
+@meshflow.workflow
+def scaled():
+    return scale()
+
+if __name__ == "__main__":
+    GAIN = 10
+    with meshflow.Client() as client:
+        run = client.submit(scaled)
+        print(run.result(), run.debug("scale"))
+"""
+
+
+def test_an_unedited_program_keeps_the_values_that_it_has_set(calm: RealMesh) -> None:
+    command = [sys.executable, calm.write("program.py", PROGRAM)]
+    assert subprocess.check_output(command, cwd=calm.work, env=calm.environment, timeout=4 * PATIENCE_S) == b"50 50\n"
+    assert "completed here: 50" in typing(calm, "", "debug", "scaled", "scale")[1]
+    calm.write("program.py", PROGRAM.replace("GAIN * 5", "6"))
+    assert "completed here: 6" in typing(calm, "", "debug", "scaled", "scale")[1]
+
+
 def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
     run = calm.client().map_durable(lambda width, area: area // width, [4, 2, 0, 1], area=8, calls_per_task=3)
     run.wait(PATIENCE_S)
@@ -513,6 +542,7 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     code, output = typing(calm, "q\n", "debug", run.id, "threads")
     assert (code, "in stuck" in output, "its timeout, which does not apply" in output) == (3, True, True), output
 
+    assert "in interrupt" not in output
     assert "in settle\n    await asyncio.Event().wait()" in typing(calm, "q\n", "debug", run.id, "waits")[1]
 
     before = files_in(tmp_path)

@@ -259,6 +259,9 @@ class RecordedDag:
             if why_not:
                 self._tell(f"the code is that of the run: {why_not}")
             return task
+        is_of_program = not self.run.record.source and bool(edited.spec.submitted and edited.spec.submitted.path)
+        if is_of_program and edited.snapshot and edited.snapshot.name == self.run.record.snapshot:
+            return task  # Nothing was edited, and loading the file does not repeat what its program has set.
         if dag is None or _wiring(dag.spec, task.defined_as) != _wiring(old, task.defined_as):
             raise UsageError(
                 f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; use "
@@ -266,6 +269,8 @@ class RecordedDag:
             )
         if change := _change(old, dag.spec, task.defined_as):
             self._tell(f"since the run, the task has {change}")
+            if is_of_program:
+                self._tell("note: what the program has set below `if __name__ == '__main__'` may be missing")
         self._edited = edited
         (own,) = (each for each in dag.spec.tasks if each.name == task.defined_as)
         return dataclasses.replace(
