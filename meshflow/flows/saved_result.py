@@ -14,6 +14,7 @@ Invariants:
    same result if it was saved again in the meantime (`result_removal.py`).
 """
 
+import logging
 import random
 import time
 from collections.abc import Mapping
@@ -33,8 +34,11 @@ from meshflow.protocol.requests import GetField, Refused
 from meshflow.protocol.structs import replace
 from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
+from meshflow.volumes import diversion
 
 _ID_BYTES = 12
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +74,9 @@ def save_result(
     data = {"inputs": to_plain(inputs, "inputs"), "outputs": to_plain(outputs, "outputs")}
     encoded = wire.encode_value(_canonical({"flow": flow, **data}))
     run = RunId(blake2b(encoded, digest_size=_ID_BYTES).hexdigest())
+    if diversion.volume is not None:
+        _log.warning("save_result saves nothing while a task is debugged")
+        return ResultRef(flow, run)
     now = time.time()
     with _session(client) as mesh:
         if mesh.ask(catalog.mark_used(run, now)) is not True:

@@ -1,4 +1,5 @@
-"""While a task is debugged (`client/debugging/`), this process leaves neither files nor notes on volumes."""
+"""While a task is debugged (`client/debugging/`), this process leaves neither files nor notes on volumes,
+and saves no results."""
 
 from meshflow.volumes.volume import Volume
 

@@ -15,6 +15,7 @@ import pytest
 
 from meshflow import AsyncClient, RunHandle
 from meshflow.errors import UsageError
+from meshflow.flows import saved_results
 from meshflow.protocol.records import State
 from meshflow.views.references import Ambiguous, NotFound
 from tests.system.real_mesh import PATIENCE_S, RealMesh
@@ -471,6 +472,36 @@ def test_an_unedited_program_keeps_the_values_that_it_has_set(calm: RealMesh) ->
     assert "completed here: 6" in typing(calm, "", "debug", "scaled", "scale")[1]
 
 
+SAMPLES = """
+from meshflow import task, workflow
+from meshflow.flows import save_result
+
+@task
+def weigh(mass):
+    return mass
+
+@task
+def note(sample, mass):
+    save_result("samples", inputs={"sample": sample}, outputs={"mass": mass * 1})
+
+@workflow
+def samples():
+    for sample, mass in [("a", 1), ("b", 2)]:
+        note(sample, weigh(mass))
+"""
+
+
+def test_no_result_is_saved_and_the_elements_of_a_loop_are_not_mixed(calm: RealMesh) -> None:
+    run = calm.client().submit(calm.write("samples.py", SAMPLES))
+    assert run.wait(4 * PATIENCE_S) is State.COMPLETED
+    calm.write("samples.py", edited := SAMPLES.replace("* 1", "* 1000"))
+    assert "saves nothing" in typing(calm, "", "debug", run.id, "note_2")[1]
+    assert len(saved_results("samples", client=calm.client())) == 2
+    calm.write("samples.py", edited.replace('[("a"', '[("new", 7), ("a"'))
+    with pytest.raises(UsageError, match="would not fit together"):
+        run.debug("note_2")
+
+
 def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
     run = calm.client().map_durable(lambda width, area: area // width, [4, 2, 0, 1], area=8, calls_per_task=3)
     run.wait(PATIENCE_S)
@@ -552,6 +583,9 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     (copy,) = (calm.work / "tmp").glob("meshflow-debug-*/saved/fit.out.ipynb")
     assert str(copy) in output
     assert "ZeroDivisionError" in copy.read_text()
+    program = nbformat.read(copy, 4).cells[0].source + "\nimport odd; print(os.getcwd())"
+    shown = subprocess.check_output([sys.executable, "-P", "-c", program], env=calm.environment, cwd="/", text=True)
+    assert shown == f"{calm.work}\n"
     shutil.rmtree(calm.work / "tmp")
 
 

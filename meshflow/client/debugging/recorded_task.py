@@ -254,7 +254,7 @@ class RecordedDag:
         edited, why_not = current_submission(self._client, self.run.record)
         old, dag = self._definition.spec, edited.dags.get(self.view.dag) if edited else None
         if dag is not None and _is_renumbered(old, dag.spec, task.defined_as):
-            edited, why_not = None, f"the task has not changed, but {task.name!r} now names another one"
+            edited, why_not = None, f"the task has not changed, but is no longer named {task.name!r}"
         if edited is None:
             if why_not:
                 self._tell(f"the code is that of the run: {why_not}")
@@ -262,15 +262,25 @@ class RecordedDag:
         is_of_program = not self.run.record.source and bool(edited.spec.submitted and edited.spec.submitted.path)
         if is_of_program and edited.snapshot and edited.snapshot.name == self.run.record.snapshot:
             return task  # Nothing was edited, and loading the file does not repeat what its program has set.
-        if dag is None or _wiring(dag.spec, task.defined_as) != _wiring(old, task.defined_as):
+        advice = f"use --same-code (in Python same_code=True), or first: meshflow retry {self.run.id}"
+        wiring = _wiring(old, task.defined_as)
+        if dag is None or wiring is None or _wiring(dag.spec, task.defined_as) != wiring:
             raise UsageError(
-                f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; use "
-                f"--same-code (in Python same_code=True), or first: meshflow retry {self.run.id}"
+                f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; {advice}"
             )
-        if change := _change(old, dag.spec, task.defined_as):
+        changed = _changes(old, dag.spec)
+        change, parents = changed.get(task.defined_as, ""), sorted(wiring[1] & changed.keys())
+        if parents and "argument " in change:  # In a loop, they may be those of another element.
+            raise UsageError(
+                f"since the run, task {task.defined_as!r} has {change}, and {listed(parents)} before it has "
+                f"changed too, so its inputs would not fit together; {advice}"
+            )
+        if change:
             self._tell(f"since the run, the task has {change}")
-            if is_of_program:
-                self._tell("note: what the program has set below `if __name__ == '__main__'` may be missing")
+        if change and is_of_program:
+            self._tell("note: what the program has set below `if __name__ == '__main__'` may be missing")
+        if parents:
+            self._tell(f"note: it gets the results of the run, although these tasks have changed: {listed(parents)}")
         self._edited = edited
         (own,) = (each for each in dag.spec.tasks if each.name == task.defined_as)
         return dataclasses.replace(
@@ -305,11 +315,10 @@ def _is_renumbered(old: DagSpec, new: DagSpec, name: str) -> bool:
     return bool(names) and name not in names
 
 
-def _change(old: DagSpec, new: DagSpec, name: str) -> str:
-    """What differs in the code or the arguments of a task; empty: nothing."""
-    place = next(place for place, task in enumerate(new.tasks) if task.name == name)
-    reason = changes(align_fingerprints(old, new), new).get(place, "")
-    return reason if reason.startswith(CHANGED) else ""
+def _changes(old: DagSpec, new: DagSpec) -> dict[str, str]:
+    """What differs in the code or the arguments of tasks, by their names."""
+    reasons = changes(align_fingerprints(old, new), new)
+    return {new.tasks[place].name: reason for place, reason in reasons.items() if reason.startswith(CHANGED)}
 
 
 def _wiring(spec: DagSpec, name: str) -> tuple[object, set[str]] | None:

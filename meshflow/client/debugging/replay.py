@@ -6,6 +6,7 @@ Invariants:
 """
 
 import copy
+import json
 import linecache
 import os
 import shutil
@@ -24,7 +25,7 @@ from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, Loc
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
-from meshflow.errors import UsageError
+from meshflow.errors import UsageError, WorkflowImportError
 from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
 from meshflow.models import job_needs, task_notes
@@ -141,10 +142,26 @@ class Replay:
         self.staging = LocalStaging(self.task, data, self.folder / "work", self._changed, self._tell)
         return self.staging
 
-    def written_notebooks(self) -> list[Path]:
-        """Those in its folder that are no inputs."""
-        found = [*self.folder.glob("saved/*.ipynb"), *self.folder.glob("work/**/*.ipynb")]
-        return [path for path in found if self.staging is None or not self.staging._is_input(path)]
+    def offer_notebooks(self, task: NotebookTask) -> None:
+        """Name the executed copy, and give it a first cell with which it finds the files and modules of the task."""
+        folder = str(self.staging.top) if self.staging else os.path.abspath(task._workspace or ".")
+        roots = [*filter(os.path.isdir, importer.active.origin.roots)] if importer.active else []
+        source = f"import os, sys\nos.chdir({folder!r})\nsys.path[:0] = {roots!r}"
+        cell: dict[str, Any] = {
+            "cell_type": "code",
+            "source": source,
+            "metadata": {},
+            "outputs": [],
+            "execution_count": None,
+        }
+        for path in [*self.folder.glob("saved/*.ipynb"), *self.folder.glob("work/**/*.ipynb")]:
+            if self.staging is not None and self.staging._is_input(path):
+                continue
+            content = json.loads(path.read_bytes())
+            if content["metadata"].get("language_info", {}).get("name") == "python":
+                content["cells"].insert(0, cell | {"id": "debug"} if content["nbformat_minor"] >= 5 else cell)
+                path.write_text(json.dumps(content, indent=1), encoding="utf-8")
+            self._tell(f"its executed copy, which has the values of the task, is {path}; open it in Jupyter")
 
     def _staged(self, data: MultiTaskData, files: StepFiles, report: str | None = None) -> AbstractContextManager[Any]:
         return self.stage(data).staged(files)
@@ -184,13 +201,15 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
         if cpus := amounts_of(recorded.job.needs).get(CPUS):
             os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(cpus)))
         _import_libraries(library_settings)
-        replay = Replay(recorded, bundle, folder, caller)
+        try:
+            replay = Replay(recorded, bundle, folder, caller)
+        except WorkflowImportError as problem:
+            raise WorkflowImportError(f"{problem}. In `debug`, this computer takes the place of the node") from problem
         try:
             yield replay
         finally:
             if isinstance(replay.task, NotebookTask):
-                for path in replay.written_notebooks():
-                    tell(f"its executed copy, which has the values of the task, is {path}; open it in Jupyter")
+                replay.offer_notebooks(replay.task)
             elif replay.staging is not None:
                 replay.staging.remove_inputs()
 
@@ -206,7 +225,7 @@ def _scratch_folder(tell: Tell) -> Iterator[Path]:
         shutil.rmtree(folder / "code", ignore_errors=True)
         written = [each for each in folder.iterdir() if any(path.is_file() for path in each.rglob("*"))]
         if written:
-            tell(f"what the task has written is not on its volume, but in {' and '.join(map(str, written))}")
+            tell(f"what the task has written is on no volume, but in {' and '.join(map(str, written))}")
         else:
             shutil.rmtree(folder, ignore_errors=True)
 
