@@ -15,6 +15,7 @@ import pytest
 
 from meshflow import AsyncClient, RunHandle
 from meshflow.errors import UsageError
+from meshflow.flows import saved_results
 from meshflow.protocol.records import State
 from meshflow.views.references import Ambiguous, NotFound
 from tests.system.real_mesh import PATIENCE_S, RealMesh
@@ -292,6 +293,38 @@ def test_steps_get_their_files_and_leave_the_volume_alone(calm: RealMesh, tmp_pa
     assert (code, "'upper.txt'" in output, "retry the run" in output) == (3, True, True), output
 
 
+CHANGED = """
+import json
+from pathlib import Path
+from meshflow import ShellTask, Volume, task, workflow
+
+calibrate = ShellTask("calibrate", "echo $gain > gain.txt", outputs=["gain.txt"])
+
+@task(inputs=["gain.txt", "raw.txt"])
+def scale():
+    found = [Path(name).read_text().strip() for name in ("gain.txt", "raw.txt", "FOLDER/offset.txt")]
+    json.loads("no number")
+
+@workflow(volume=Volume("lab", "FOLDER"))
+def changed(gain=1):
+    scale(after=calibrate(gain=gain))
+"""
+
+
+def test_files_are_those_of_the_run_or_named_and_the_debugger_starts_in_the_task(
+    calm: RealMesh, tmp_path: Path
+) -> None:
+    for name in ("raw.txt", "offset.txt"):
+        (tmp_path / name).write_text("old")
+    run = failed(calm, "changed", CHANGED.replace("FOLDER", str(tmp_path)))
+    assert "warning" not in typing(calm, "", "debug", run.id)[1]
+    calm.client().submit(calm.work / "changed.py", {"gain": 7}).wait(PATIENCE_S)
+    for name in ("raw.txt", "offset.txt"):
+        (tmp_path / name).write_text("newer")
+    output = typing(calm, "p found\n", "debug", run.id, "--same-code")[1]
+    assert all(text in output for text in ("raw.txt has changed", "offset.txt has changed", "['1', 'newer', 'newer']"))
+
+
 def test_writes_and_signals_stay_here_and_at_most_once_needs_consent(calm: RealMesh) -> None:
     run = failed(calm, "nested", LIGHTFLOW)
     dags = [*run.view().dags]
@@ -316,8 +349,165 @@ def test_large_inputs_outlive_the_node_on_which_the_task_failed(mesh: RealMesh) 
     for same_code in (False, True):
         with pytest.raises(ValueError, match=re.escape("(2, 6000000, 300000, 2000000)")):
             run.debug(same_code=same_code)
-    with pytest.raises(NotFound, match="no longer stored: the result of 'flat'"):
-        run.debug("size")
+    assert run.debug("size") == 200_000
+
+
+LOST = """
+import os, random
+from meshflow import task, workflow
+
+@task(queue="far")
+def frames():
+    if os.path.exists("broken"):
+        raise OSError("no detector")
+    return [random.randbytes(6_000_000) for _ in range(3)]
+
+@task(queue="far")
+def flip(frame):
+    return frame[::-1]
+
+@task(queue="far")
+def head(frame):
+    return frame[:8]
+
+@task(queue="far")
+def ends(frames):
+    return [frame[-8:] for frame in frames]
+
+@workflow
+def lost():
+    flipped = flip.map(frames())
+    return head.map(flipped), ends(flipped)
+"""
+
+
+def test_inputs_that_are_gone_are_made_again(mesh: RealMesh, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    mesh.start("home")
+    mesh.await_ready()
+    mesh.start("far", ["far"])
+    mesh.await_ready("far")
+    run = mesh.client().submit(mesh.write("lost.py", LOST))
+    heads, ends = run.result(timeout=4 * PATIENCE_S)
+    mesh.write(
+        "lost.py",
+        LOST.replace("return head.map(flipped), ends(flipped)", "head.map(flipped), ends(flipped), task(abs)(1)"),
+    )
+    retried = run.retry()
+    assert retried.wait(4 * PATIENCE_S) is State.COMPLETED
+    mesh.stop("far")
+    assert (run.debug("ends"), retried.debug("head[2]")) == (ends, heads[2])
+    code, output = typing(mesh, "", "debug", run.id, "head[1]")
+    assert (code, ": frames, flip, flip[1]." in output, repr(heads[1]) in output) == (0, True, True), output
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "broken").touch()
+    with pytest.raises(NotFound, match="'frames' is no longer stored, and the task fails here: OSError: no detector"):
+        run.debug("flip[0]")
+
+
+UNSEEDED = """
+import random
+from meshflow import task, workflow
+import debugged_noise
+
+first, second = random.Random(), random.Random()
+
+def draw(before=None):
+    import numpy
+    return [random.gauss(), numpy.random.normal(), first.random(), second.random(), debugged_noise.rng.random()]
+
+@task(retries=1)
+def unlucky(before):
+    print(*draw())
+    raise ValueError(*draw())
+
+@workflow
+def unseeded():
+    last = task(draw, name="next")(task(draw, name="start")())
+    unlucky(last)
+    return last, [task(draw, name=f"same{number}")() for number in range(4)], task(draw).map(range(2))
+"""
+
+
+def test_numbers_without_a_seed_are_repeated_only_in_debug(calm: RealMesh) -> None:
+    calm.write("debugged_noise.py", "import random\nrng = random.Random()")
+    names = ["start", "next", "same0", "same1", "same2", "same3", "draw[0]", "draw[1]"]
+    runs = [failed(calm, "unseeded", UNSEEDED) for _ in range(2)]
+    drawn = [number for run in runs for name in names for number in run.result(name)]
+    drawn += [float(word) for run in runs for line in run.logs(task="unlucky") for word in line.text.split()]
+    assert len(set(drawn)) == len(drawn) == 2 * 10 * 5
+    with pytest.raises(ValueError, match=r"\d") as raised:
+        runs[0].debug()
+    assert str(raised.value) in runs[0].view().dags["unseeded:1"].tasks[2].reason
+    retried = runs[0].retry()
+    retried.wait(4 * PATIENCE_S)
+    assert [retried.debug(name, same_code=True) for name in names] == [runs[0].result(name) for name in names]
+
+
+PROGRAM = """
+import meshflow
+
+GAIN = 1
+
+@meshflow.task
+def scale():
+    return GAIN * 5
+
+@meshflow.workflow
+def scaled():
+    return scale()
+
+if __name__ == "__main__":
+    GAIN = 10
+    with meshflow.Client() as client:
+        run = client.submit(scaled)
+        print(run.result(), run.debug("scale"))
+"""
+
+
+def test_an_unedited_program_keeps_the_values_that_it_has_set(calm: RealMesh) -> None:
+    command = [sys.executable, calm.write("program.py", PROGRAM)]
+    assert subprocess.check_output(command, cwd=calm.work, env=calm.environment, timeout=4 * PATIENCE_S) == b"50 50\n"
+    assert "completed here: 50" in typing(calm, "", "debug", "scaled", "scale")[1]
+    calm.write("program.py", PROGRAM.replace("GAIN * 5", "6"))
+    assert "completed here: 6" in typing(calm, "", "debug", "scaled", "scale")[1]
+
+
+SAMPLES = """
+from meshflow import task, workflow
+from meshflow.flows import save_result
+
+@task
+def weigh(mass):
+    return mass
+
+@task
+def note(sample, mass):
+    save_result("samples", inputs={"sample": sample}, outputs={"mass": mass * 1})
+
+@workflow
+def samples():
+    for sample, mass in [("a", 1), ("b", 2)]:
+        note(sample, weigh(mass))
+"""
+
+
+def test_no_result_is_saved_and_the_elements_of_a_loop_are_not_mixed(calm: RealMesh) -> None:
+    run = calm.client().submit(calm.write("samples.py", SAMPLES))
+    assert run.wait(4 * PATIENCE_S) is State.COMPLETED
+    calm.write("samples.py", edited := SAMPLES.replace("* 1", "* 1000"))
+    assert "saves nothing" in typing(calm, "", "debug", run.id, "note_2")[1]
+    assert len(saved_results("samples", client=calm.client())) == 2
+    calm.write("samples.py", edited.replace('[("a"', '[("new", 7), ("a"'))
+    with pytest.raises(UsageError, match="would not fit together"):
+        run.debug("note_2")
+
+
+def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
+    run = calm.client().map_durable(lambda width, area: area // width, [4, 2, 0, 1], area=8, calls_per_task=3)
+    run.wait(PATIENCE_S)
+    assert (run.debug("1"), run.debug("call=3")) == (4, 8)
+    code, output = typing(calm, "p width, area\n", "debug", run.id)
+    assert (code, "(Pdb) (0, 8)" in output) == (3, True), output
 
 
 def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:
@@ -358,9 +548,18 @@ def threads():
         os.kill(os.getpid(), signal.SIGINT)
     thread.join()
 
+async def settle():
+    if "debug" in sys.argv:
+        threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGINT)).start()
+        await asyncio.Event().wait()
+
+@task
+async def waits():
+    await settle()
+
 @workflow
 def odd():
-    crash(), group(), threads(), NotebookTask("report", {notebook!r})()
+    crash(), group(), threads(), waits(), NotebookTask("report", {notebook!r})()
 """
 
 
@@ -374,13 +573,19 @@ def test_crash_group_of_errors_threads_and_notebook(calm: RealMesh, tmp_path: Pa
     code, output = typing(calm, "q\n", "debug", run.id, "threads")
     assert (code, "in stuck" in output, "its timeout, which does not apply" in output) == (3, True, True), output
 
+    assert "in interrupt" not in output
+    assert "in settle\n    await asyncio.Event().wait()" in typing(calm, "q\n", "debug", run.id, "waits")[1]
+
     before = files_in(tmp_path)
     assert tmp_path / "fit.out.ipynb" in before
     code, output = typing(calm, "", "debug", run.id, "report")
     assert (code, files_in(tmp_path)) == (3, before), output
     (copy,) = (calm.work / "tmp").glob("meshflow-debug-*/saved/fit.out.ipynb")
-    assert str(copy.parent) in output
+    assert str(copy) in output
     assert "ZeroDivisionError" in copy.read_text()
+    program = nbformat.read(copy, 4).cells[0].source + "\nimport odd; print(os.getcwd())"
+    shown = subprocess.check_output([sys.executable, "-P", "-c", program], env=calm.environment, cwd="/", text=True)
+    assert shown == f"{calm.work}\n"
     shutil.rmtree(calm.work / "tmp")
 
 
