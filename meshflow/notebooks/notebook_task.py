@@ -11,9 +11,12 @@ from typing import Any, BinaryIO, Unpack
 
 from meshflow.config.texts import read_text
 from meshflow.containers.runtimes import is_path, reads_variable
+from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
+from meshflow.ids import short_digest
+from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -45,6 +48,8 @@ class NotebookTask(Step):
 
     KINDS = ("notebook", "nbdocker")
     _FOLDER_OPTION = "workspace"
+    _submitted_code = ""
+    """The digest of its code cells on the host of the submission; empty: they are unknown."""
 
     def __init__(
         self,
@@ -101,6 +106,7 @@ class NotebookTask(Step):
         self._kernel = kernel or ""
         self._workspace = workspace
         self._refuse_own_folder()
+        self._submitted_code = self._code_digest()
         if image is not None and (os.path.isabs(self._output.text) or ".." in Path(self._output.text).parts):
             raise UsageError(f"the output of task {name!r} is {self._output.text!r}, which its container cannot see")
 
@@ -137,11 +143,14 @@ class NotebookTask(Step):
         is_input = self.has_files and not os.path.isabs(self._notebook)
         return None if is_input else _code_cells(Path(self._workspace or "").absolute() / self._notebook)
 
+    def _code_digest(self) -> str:
+        cells = self._cells_on_node()
+        return "" if cells is None else short_digest(json.dumps(cells).encode())
+
     def fingerprint_parts(self) -> dict[str, object]:
         """As for all tasks, with the code of the notebook, if the file exists on the host of the submission."""
-        return super().fingerprint_parts() | {
-            "notebook": _code_cells(Path(self._workspace or "").absolute() / self._notebook)
-        }
+        parts = {name: value for name, value in super().fingerprint_parts().items() if name != "_submitted_code"}
+        return parts | {"notebook": _code_cells(Path(self._workspace or "").absolute() / self._notebook)}
 
     def _command_reach(self) -> Reach | None:
         """The kernel is a process of its own. On the node, it has all variables."""
@@ -177,6 +186,8 @@ class NotebookTask(Step):
         files = self.files(data, store)
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
+        if self._submitted_code and self._code_digest() not in ("", self._submitted_code):
+            task_notes.pending[notes.OTHER_NOTEBOOK.note(self._notebook)] = None
         with self._staged(data, files, report=output) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:

@@ -13,8 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshflow.core.run import notes
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor, ExecutorPool
+from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
@@ -235,3 +237,13 @@ def test_fingerprint_depends_on_notebook_code_not_outputs(tmp_path: Path) -> Non
     assert task.fingerprint_parts() == first
     write(tmp_path / "fit.ipynb", "x = 2")
     assert task.fingerprint_parts() != first
+
+
+@pytest.mark.parametrize("now", ["mean = 1", "mean = 2"])
+def test_run_is_told_of_a_notebook_that_was_edited_after_its_submission(run: Run, tmp_path: Path, now: str) -> None:
+    write(tmp_path / "x.ipynb", "mean = 1")
+    task = pickle.loads(pickle.dumps(NotebookTask("task", "x.ipynb", workspace=tmp_path)))
+    write(tmp_path / "x.ipynb", now)
+    task_notes.take()
+    run(task)
+    assert ("other code than was submitted: x.ipynb;" in "".join(notes.sentences(task_notes.take()))) == ("2" in now)

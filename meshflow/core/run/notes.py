@@ -76,11 +76,15 @@ EDITED = Topic(
     "to keep an edit, give the file another name",
     True,
 )
+OTHER_NOTEBOOK = Topic(
+    "notebooks had other code than was submitted: ",
+    "they are read on the node when their task starts, so submit again for results of one version",
+)
 OLD_VERSIONS = Topic("replaced files take room in ", "meshflow gc --old-files FOLDER removes them", True)
 
 _OF_FILES = (DROPPED, CHANGED_INPUTS, LOST_PATHS, UNWRITTEN, EDITED, OLD_VERSIONS)
 _OF_VALUES = (REPEATED, OVERRIDDEN, TWICE, ONE_ARGUMENT, MISSING_VALUE)
-_TOPICS = (PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
+_TOPICS = (PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, OTHER_NOTEBOOK, *_OF_FILES)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 _STARTS_BY_STEP = tuple(topic.note("") for topic in _TOPICS if topic.is_by_step)
 
