@@ -1,4 +1,4 @@
-"""Values as short texts that tell runs and instances apart: `sample=S41 energy=8.05`.
+"""Values as short texts that tell runs and instances apart: `sample=S41 energy=8.05`. Also the same values whole.
 
 Invariants:
 1. A label is one printable line without secrets. A number in it is whole, or rounded, or left out.
@@ -8,12 +8,14 @@ Invariants:
 import dataclasses
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import date, time, timedelta
 from enum import Enum
 from functools import partial
 from itertools import islice
-from numbers import Number
+from numbers import Integral, Number, Real
+from operator import methodcaller
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -29,6 +31,8 @@ _MAX_ITEMS = 6
 _MAX_FIELDS = 4
 _MAX_COMPARED = 50
 _DEPTH = 2
+_MAX_WHOLE_ITEMS = 256
+_MAX_WHOLE_BITS = 1024
 
 _PRINTABLE_TYPES = (Number, date, time, timedelta, UUID, range, slice)
 _SCALAR_TYPES = (*_PRINTABLE_TYPES, str, Enum, os.PathLike)
@@ -101,6 +105,51 @@ def labels_after(earlier: Sequence[str], own: Sequence[str]) -> list[str]:
 def values_in(label: str) -> dict[str, str]:
     """The texts of a label by their names. Long ones have `ELLIPSIS` in place of a part."""
     return dict(_NAMED_VALUE.findall(label.removesuffix(f" {ELLIPSIS}")))
+
+
+def whole_columns(columns: Mapping[str, Sequence[object]]) -> dict[str, Iterable[object]]:
+    """The columns as values of JSON without secrets, with one for each field of records. Numbers, texts, paths and flat
+    lists are whole; any other value is the text of its label. A name that is taken gets that of its list before it."""
+    found: dict[str, Iterable[object]] = {}
+    for name, cells in columns.items():
+        for key, own in _all_fields(name, cells).items():
+            unique = _line(f"{name}.{key}" if _line(key) in found else key)
+            found[unique] = map(partial(_text, name=key) if is_secret_name(key) else _whole, own)
+    return found
+
+
+def _all_fields(name: str, cells: Sequence[object]) -> dict[str, Iterable[object]]:
+    """A column of records as one for each field that any of them has."""
+    records, keys = [], dict[object, None]()
+    try:
+        for cell in cells:
+            records.append(record := _record(cell))
+            keys.update(dict.fromkeys(islice(record, _MAX_WHOLE_ITEMS + 1)))
+            if len(keys) > _MAX_WHOLE_ITEMS or not (record or cell is None):
+                return {name: cells}
+    except Exception:
+        return {name: cells}
+    if not keys or is_secret_name(name):
+        return {name: cells}
+    return {_text(key): map(methodcaller("get", key), records) for key in keys}
+
+
+def _whole(value: Any, depth: int = 0) -> object:
+    kind = type(value)
+    if value is None or kind is float or kind is bool or (kind is int and value.bit_length() <= _MAX_WHOLE_BITS):
+        return value
+    if kind is str and len(value) <= _LONG_TEXT:
+        return hide_passwords(value)
+    with suppress(Exception):
+        if isinstance(value, os.PathLike):
+            return _whole(os.fsdecode(value))
+        if isinstance(value, Real) and kind is not int and not isinstance(value, Enum):
+            return int(value) if isinstance(value, Integral) else float(str(value))  # A float32 keeps its few digits.
+        if not depth and (record := _record(value)) and len(record) <= _MAX_WHOLE_ITEMS:
+            return {_text(key): HIDDEN if is_secret_name(key) else _whole(each, 1) for key, each in record.items()}
+        if not depth and isinstance(value, list | tuple) and len(value) <= _MAX_WHOLE_ITEMS:
+            return [_whole(each, 1) for each in value]
+    return _text(value, "", depth)
 
 
 class _Field(NamedTuple):

@@ -1,7 +1,7 @@
 """The result of `meshflow run`, whose store is removed at the end of the command.
 
-Invariant: a result is printed whole, or it is written to a file. Only rows of steps that the cache keeps are left
-out: if nothing ran, or if they repeat the lists of groups.
+Invariant: a result is printed whole, or it is written to a file. A cached step that makes only files is shown by these,
+because its rows can be had again without work.
 """
 
 import os
@@ -98,7 +98,7 @@ def _with_rows(results: Mapping[str, Any], view: "RunView") -> dict[str, Any]:
         start = f"{dag.name}/" if len(view.dags) > 1 else ""
         instances = [dag.tasks[place] for place in task.instances or ()]
         if any(start + each.name in others for each in instances):
-            rows = [row_of(each, others.pop(start + each.name, None)) for each in instances]
+            rows = [row_of(each, {})._replace(value=others.pop(start + each.name, None)) for each in instances]
             tables[start + task.name] = for_people(rows)
     return others | tables
 

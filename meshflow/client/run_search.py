@@ -8,21 +8,24 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from fnmatch import fnmatchcase
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.ids import RunId, workflow_of
-from meshflow.labels import ELLIPSIS, values_in, without_secrets
+from meshflow.labels import ELLIPSIS, without_secrets
 from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, brief_state, decode
-from meshflow.protocol.graph import MANY, DagDefinition, Tasks
-from meshflow.protocol.records import RunRecord, State, TaskEnded
+from meshflow.protocol.graph import MANY, DagDefinition, DagSpec, Tasks
+from meshflow.protocol.records import RowInputs, RunRecord, State, TaskEnded
 from meshflow.protocol.requests import GetBlob, GetField, ListRuns, Pickled
+from meshflow.protocol.row_inputs import inputs_in_labels, unpack_column
+from meshflow.session.runs.durable import CALLS_DAG
 from meshflow.session.runs.logs import task_ends
 from meshflow.session.runs.summary import Summaries
 from meshflow.system.node_paths import with_slashes
+from meshflow.tasks.calls_task import calls_of
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
@@ -127,19 +130,32 @@ def path_matches(pattern: str, path: str) -> bool:
     return is_pattern and (fnmatchcase(path, pattern) or fnmatchcase(path, f"*/{pattern}"))
 
 
-def _row_fits(patterns: Mapping[str, str], label: str) -> bool | None:
-    """Whether a row has all these values. None: it may, but its label has left out a part of one."""
-    texts, is_sure = values_in(label), True
-    for name, pattern in patterns.items():
-        if name not in texts:
-            return False
-        if value_matches(pattern, texts[name]) or _is_same_number(pattern, texts[name]):
-            continue
-        pieces = texts[name].split(ELLIPSIS)
-        if len(pieces) == 1 or not all(piece in pattern for piece in pieces):
-            return False
-        is_sure = False
-    return is_sure or None
+def _has_row(patterns: Mapping[str, str], inputs: RowInputs, count: int) -> bool | None:
+    """Whether one of these rows has all these values. None: it may, but a part of one was not kept."""
+    if not patterns.keys() <= inputs.keys():
+        return False
+    columns = (map(partial(_cell_fits, each), unpack_column(inputs[name], count)) for name, each in patterns.items())
+    found: bool | None = False
+    for row in zip(*columns, strict=True):
+        if all(row):
+            return True
+        if False not in row:
+            found = None
+    return found
+
+
+def _cell_fits(pattern: str, cell: object) -> bool | None:
+    """Also as a label shows it. None: it may fit, but it is shortened."""
+    if value_matches(pattern, cell):
+        return True
+    if isinstance(cell, float):
+        return value_matches(pattern, float(f"{cell:.15g}"))
+    if not isinstance(cell, str):
+        return False
+    pieces = cell.split(ELLIPSIS)
+    if len(pieces) > 1 and (pieces[-1] == "]" or all(piece in pattern for piece in pieces)):
+        return None
+    return _is_same_number(pattern, cell)
 
 
 def _is_same_number(pattern: str, text: str) -> bool:
@@ -223,13 +239,13 @@ class RunSearch:
 
     def _matches(self) -> Iterator[Match]:
         for page in all_runs(self._client, self._workflow, self._before):
-            records = self._fitting([record for record in page if record.created_at >= self._since])
+            records = self.fitting([record for record in page if record.created_at >= self._since])
             yield from map(Match, records) if self._file is None else self._with_file(records, self._file)
             if page and page[-1].created_at < self._since:
                 return
 
-    def _fitting(self, records: Sequence[RunRecord]) -> list[RunRecord]:
-        """A name that is no argument of a run is looked for in its rows."""
+    def fitting(self, records: Sequence[RunRecord]) -> list[RunRecord]:
+        """Those with the states and values. A name that is no argument of a run is looked for in its rows."""
         fits: dict[RunId, bool | None] = {}
         of_rows: dict[RunId, dict[str, str]] = {}
         for record in records:
@@ -250,29 +266,35 @@ class RunSearch:
         return [record for record in records if fits.get(record.run)]
 
     def _have_rows(self, patterns: Mapping[RunId, Mapping[str, str]]) -> dict[RunId, bool | None]:
-        """For each run, whether one of its rows fits, as in `_row_fits`."""
+        """For each run, whether one of its rows fits, as in `_has_row`."""
         found: dict[RunId, bool | None] = dict.fromkeys(patterns, False)
-        unsplit = {dag.run: self._map_count(dag) for dag in self._dag_runs(patterns)}
-        wanted = [dag_run for dag_run, count in unsplit.items() if count]
-        for dag_run, end in task_ends(self._client, wanted, with_values=False, is_enough=lambda run: not unsplit[run]):
-            if not isinstance(end, TaskEnded) or end.rows is None:
-                continue
-            unsplit[dag_run] -= 1
-            if not found[run := workflow_of(dag_run)]:
-                self.names.update(values_in(end.labels.partition("\n")[0]))
-                if all(f"{name}=" in end.labels for name in patterns[run]):
-                    fits = {found[run], *(_row_fits(patterns[run], label) for label in end.labels.split("\n"))}
-                    found[run] = True in fits or (None if None in fits else False)
+        for run, inputs, count in self._maps(self._dag_runs(patterns)):
+            self.names.update(inputs)
+            if not found[run] and (fits := _has_row(patterns[run], inputs, count)) is not False:
+                found[run] = fits
         return found
 
+    def _maps(self, dags: Sequence[RunRecord]) -> Iterator[tuple[RunId, RowInputs, int]]:
+        """The workflow run, the inputs and the number of rows of each map in these dag runs."""
+        for dag in dags:
+            if dag.name == CALLS_DAG and (spec := self._spec(dag)) and spec.call_inputs:
+                yield workflow_of(dag.run), spec.call_inputs, calls_of(spec.tasks[-1].name).stop
+        unsplit = {dag.run: self._map_count(dag) for dag in dags}
+        wanted = [dag_run for dag_run, count in unsplit.items() if count]
+        for dag_run, end in task_ends(self._client, wanted, with_values=False, is_enough=lambda run: not unsplit[run]):
+            if isinstance(end, TaskEnded) and end.rows is not None:
+                unsplit[dag_run] -= 1
+                yield workflow_of(dag_run), end.inputs or inputs_in_labels(end.labels.split("\n")), len(end.rows)
+
     def _map_count(self, dag: RunRecord) -> float:
-        """The number of mapped tasks, after whose splits a log has no labels. Infinity: it is read to its end."""
-        if dag.total < MANY:
+        """The number of mapped tasks, after whose splits a log has no rows. Infinity: it is read to its end."""
+        if dag.total < MANY or (spec := self._spec(dag)) is None:
             return math.inf
+        return sum(each.splits is not None for each in Tasks.of(spec.tasks).shapes)
+
+    def _spec(self, dag: RunRecord) -> DagSpec | None:
         blob = self._client.ask(GetBlob(workflow_of(dag.run), f"dag/{dag.name.rpartition(':')[0]}"))
-        if not isinstance(blob, bytes):
-            return math.inf
-        return sum(each.splits is not None for each in Tasks.of(wire.decode(DagDefinition, blob).spec.tasks).shapes)
+        return wire.decode(DagDefinition, blob).spec if isinstance(blob, bytes) else None
 
     def _dag_runs(self, runs: Collection[RunId]) -> list[RunRecord]:
         answers = self._client.mesh.perform([ListRuns(parent=run) for run in runs]) if runs else ()

@@ -456,6 +456,11 @@ class BaseTask:
         return self._callback_init is not None or self._callback_finally is not None
 
     @property
+    def _makes_only_files(self) -> bool:
+        """As in `TaskSpec`."""
+        return False
+
+    @property
     def has_files(self) -> bool:
         """Whether it declares files on a volume."""
         return False

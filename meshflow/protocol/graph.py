@@ -93,6 +93,8 @@ class TaskSpec(NamedTuple):
     """For a mapped task: whether it is split as soon as the maps that it follows are."""
     is_remover: bool = False
     """Whether it removes the temporary outputs of a parent. It comes `AFTER_SLOT` the steps that read them."""
+    makes_only_files: bool = False
+    """With `has_cache`: whether it is a step that adds nothing to its row but the names of its outputs."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:
@@ -247,6 +249,8 @@ class DagSpec(Struct, tag=82):
     """Those that some tasks have in place of `profile`, each with the digests of their payloads."""
     former_fingerprints: dict[str, str] | None = None
     """The fingerprints of its commands, by those that they had while the whole context counted for them."""
+    call_inputs: dict[str, bytes] | None = None
+    """Of `map_durable`: the arguments of its calls, as `RowInputs`."""
 
     @property
     def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:

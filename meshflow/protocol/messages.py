@@ -27,7 +27,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.records import Links, State, TaskEnded, Temporary, Usage, Value
+from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import AskFit, FitAnswer
 from meshflow.protocol.structs import Struct, field, untag
@@ -226,6 +226,7 @@ class Finished(Struct, tag=40):
     """What it has raised, pickled for the program that waits for the run; empty: this is not known."""
     links: Links | None = None
     temporary: Temporary | None = None
+    inputs: RowInputs | None = None
 
 
 class Completed(Struct, tag=49):

@@ -200,6 +200,10 @@ Links = dict[str, tuple[tuple[int, ...], ...]]
 """For some mapped parents of a mapped task: for each of its rows, the numbers of their instances that it waits for."""
 
 
+RowInputs = dict[str, bytes]
+"""The inputs of the rows of a mapped task, as columns by their names (`row_inputs.py`)."""
+
+
 class Temporary(Struct, tag=87):
     """The temporary outputs of a step, by their declared names."""
 
@@ -253,6 +257,8 @@ class TaskEnded(Struct, tag=62):
     links: Links | None = None
     """With `rows`, in place of `follows`. With `retry`: the split must wait for all instances of its parents."""
     temporary: Temporary | None = None
+    inputs: RowInputs | None = None
+    """With `rows`. None: only their labels are known."""
 
 
 class PackStarted(Struct, tag=74):

@@ -41,7 +41,8 @@ class Split(NamedTuple):
     """What a mapped task has made of its lists."""
 
     rows: list[tuple[Any, ...]]
-    labels: list[str]
+    columns: Mapping[str, Sequence[object]]
+    """The inputs that name the rows."""
     foresight: Foresight | None = None
     links: Links | None = None
     """None: its instances follow those with their own numbers."""
@@ -118,7 +119,7 @@ class Mappable(WiredTask):
         """
         rows = self.rows(data, counts)
         if not self._foretells:
-            return Split(rows, self.labels(rows))
+            return Split(rows, columns_of(self._column_names(), rows))
         parents = {at: each.task for at, each in enumerate(self._lists) if getattr(each, "task", None) in counts}
         ahead = {at: foresight_of(data, parent, counts[parent]) for at, parent in parents.items()}
         known = [
@@ -126,7 +127,7 @@ class Mappable(WiredTask):
             for index, row in enumerate(rows)
         ]
         is_sure = self._passes_rows and all(each.is_sure for each in ahead.values())
-        return Split(rows, self.labels(rows), Foresight(known, is_sure))
+        return Split(rows, columns_of(self._column_names(), rows), Foresight(known, is_sure))
 
     def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
         """What an instance with these cells is expected to return."""
@@ -143,13 +144,7 @@ class Mappable(WiredTask):
         """A short text for each row; none if all elements come later."""
         from meshflow.labels import labels_of
 
-        names = self._column_names() or ["row"]
-        columns = {
-            names[index] if index < len(names) else f"{names[-1]}{index}": [row[index] for row in rows]
-            for index, cell in enumerate(rows[0] if rows else ())
-            if cell is not Element
-        }
-        return labels_of(columns)
+        return labels_of(columns_of(self._column_names(), rows))
 
     def _column_names(self) -> list[str]:
         """The names of the lists in labels."""
@@ -228,6 +223,16 @@ def as_list(value: Any, what: str) -> Sequence[Any]:
     if len(found) > MAX_ROWS:
         raise UsageError(f"{what} has more than {MAX_ROWS} elements; {_CHUNKS_HINT}")
     return found
+
+
+def columns_of(parameters: Sequence[str], rows: Sequence[tuple[Any, ...]]) -> dict[str, list[Any]]:
+    """The columns of rows, by the names of the parameters that get them. Those that come later are left out."""
+    names = parameters or ["row"]
+    return {
+        names[index] if index < len(names) else f"{names[-1]}{index}": [row[index] for row in rows]
+        for index, cell in enumerate(rows[0] if rows else ())
+        if cell is not Element
+    }
 
 
 def inside_lists(lists: Iterable[object]) -> set[str]:

@@ -20,7 +20,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.option_table import For, named_options, names_for, read_options
 from meshflow.models.task import BaseTask
-from meshflow.models.task_data import MultiTaskData
+from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, ValueOf, current_wiring
 from meshflow.moved import former_names
 from meshflow.protocol.limits import limit_of
@@ -263,6 +263,11 @@ class Step(StagedStep):
     @property
     def _passes_rows(self) -> bool:
         return self._takes_values
+
+    @property
+    def _makes_only_files(self) -> bool:
+        is_called = self._call is not None  # In the schema of a Dag, it passes on data, and no row.
+        return is_called and bool(self._outputs) and self._passes_rows and {*self.result_names} <= {RETURNED}
 
     @property
     def _takes_after(self) -> bool:

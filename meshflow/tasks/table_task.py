@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from meshflow.errors import StopTask, UsageError
-from meshflow.labels import labels_of
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -119,7 +118,7 @@ class TableTask(CallableStep):
         linked = {parent: tuple(map(tuple, each)) for parent, each in links.items()}
         known = [*map(foreseen, rows)]
         single = [{name: value for name, value in row.items() if isinstance(value, str | int | float)} for row in known]
-        return Split(cells, labels_of({"row": single}), Foresight(known, is_sure), linked)
+        return Split(cells, {"row": single}, Foresight(known, is_sure), linked)
 
     def _pick(self, tables: Sequence[Table], *, is_sure: bool) -> tuple[list[Pick], list[dict[str, Any]]]:
         if not is_sure and self._operation.drops_rows:  # No instance would notice that a dropped row has changed.

@@ -7,11 +7,15 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from meshflow.jsonable import Table, fields_of, labels, table_of
+from meshflow.jsonable import Table, fields_of, jsonable, labels, table_of
 from meshflow.protocol.records import State
-from meshflow.views.run import TaskView
+from meshflow.protocol.row_inputs import inputs_in_labels, unpack_inputs
+from meshflow.strict_json import dumps
+from meshflow.views.run import DagView, TaskView
 
 _GONE = "completed whose value is missing"
+_OWN_COLUMNS = ("task", "state", "error")
+_MAX_EXACT = 2**53
 
 
 class Row(NamedTuple):
@@ -19,19 +23,32 @@ class Row(NamedTuple):
 
     task: str
     """Its name, such as `fit[3]`."""
-    input: str
-    """Its label, such as `sample=S43`."""
+    input: Mapping[str, Any]
+    """Its elements of the lists, or their fields, such as `{"sample": "S43"}` (`labels.whole_columns`)."""
     state: str
     value: Any = None
     error: str = ""
     """Why it has ended without a value, or why its value cannot be read, in one line."""
+    label: str = ""
+    """Its input for people, such as `sample=S43`, which may be shortened."""
 
 
-def row_of(instance: TaskView, value: Any = None, problem: str = "") -> Row:
-    """The row of an instance. `problem`: why the value of a completed one cannot be read."""
-    if instance.state.is_final and instance.state is not State.COMPLETED:
-        problem = instance.reason
-    return Row(instance.name, instance.label, instance.state._value_, value, problem.partition("\n")[0])
+def row_of(task: TaskView, inputs: Mapping[str, Any]) -> Row:
+    """The row of a task, still without its value."""
+    error = task.reason if task.state.is_final and task.state is not State.COMPLETED else ""
+    return Row(task.name, inputs, task.state._value_, None, error.partition("\n")[0], task.label)
+
+
+def rows_of(dag: DagView, task: TaskView) -> list[Row]:
+    """The rows of a mapped task, still without their values."""
+    instances = [dag.tasks[place] for place in task.instances or ()]
+    inputs = dag.inputs.get(task.name) or inputs_in_labels(each.label for each in instances)
+    return list(map(row_of, instances, unpack_inputs(inputs, len(instances))))
+
+
+def with_problem(row: Row, problem: str) -> Row:
+    """A completed row whose value cannot be read."""
+    return row._replace(error=problem.partition("\n")[0])
 
 
 def is_unread(row: Row) -> bool:
@@ -46,27 +63,58 @@ def tally(rows: Sequence[Row]) -> str:
     return f"{len(rows):,} {'row' if len(rows) == 1 else 'rows'}" + (counts and f": {counts}")
 
 
-def flat(rows: Sequence[Row], blank: object = None) -> Table:
-    """One table of all rows. The fields of a value are columns, and a value that is a table has a line for each of its
-    own. `blank` fills the gaps."""
+def flat(rows: Sequence[Row]) -> Table:
+    """One table of all rows, for programs: the task, the fields of the input, the state, the fields of the value, and
+    the error. A value that is a table has a line for each of its own. A field that the value only passes on is there
+    once; an input with the name of another column is `input.NAME`."""
     lines = [(row, cells) for row in rows for cells in _lines(row.value)]
-    keys = list(dict.fromkeys(key for _, cells in lines for key in cells))
-    task, input_, state, error, *names = labels(["task", "input", "state", "error", *keys])
+    keys = dict.fromkeys(key for _, cells in lines for key in cells)
+    inputs = {}
+    for name in dict.fromkeys(name for row in rows for name in row.input):
+        if all(_is_same(cells[name], row.input.get(name)) for row, cells in lines if name in cells):
+            keys.pop(name, None)
+        is_taken = name in keys or name in _OWN_COLUMNS
+        inputs[f"input.{name}" if is_taken else name] = _of_one_type([row.input.get(name) for row, _ in lines])
+    return _table(lines, inputs, [*keys], None)
+
+
+def for_people(rows: Sequence[Row]) -> list[dict[str, Any]]:
+    """Such lines with the label as their `input`, and without the column of errors if there are none."""
+    lines = [(row, cells) for row in rows for cells in _lines(row.value)]
+    keys = dict.fromkeys(key for _, cells in lines for key in cells)
+    names, columns = _table(lines, {"input": [row.label for row, _ in lines]}, [*keys], "")
+    shown = names if any(columns[-1]) else names[:-1]
+    return [dict(zip(shown, line, strict=False)) for line in zip(*columns, strict=True)]
+
+
+def _table(
+    lines: Sequence[tuple[Row, Mapping[Any, Any]]], inputs: Mapping[str, list[Any]], keys: Sequence[Any], blank: object
+) -> Table:
+    task, state, error, *names = labels([*_OWN_COLUMNS, *inputs, *keys])
     columns = [
         [row.task for row, _ in lines],
-        [row.input for row, _ in lines],
+        *inputs.values(),
         [row.state for row, _ in lines],
         *([cells.get(key, blank) for _, cells in lines] for key in keys),
         [row.error for row, _ in lines],
     ]
-    return Table([task, input_, state, *names, error], columns)
+    return Table([task, *names[: len(inputs)], state, *names[len(inputs) :], error], columns)
 
 
-def for_people(rows: Sequence[Row]) -> list[dict[str, Any]]:
-    """The lines of `flat`, without the column of errors if there are none."""
-    names, columns = flat(rows, "")
-    shown = names if any(columns[-1]) else names[:-1]
-    return [dict(zip(shown, line, strict=False)) for line in zip(*columns, strict=True)]
+def _is_same(cell: Any, given: Any) -> bool:
+    plain = jsonable(cell)
+    return type(plain) is type(given) and plain == given
+
+
+def _of_one_type(cells: list[Any]) -> list[Any]:
+    """A column that each format holds exactly. In one of several types, all cells become texts."""
+    known = [each for each in cells if each is not None]
+    kinds = set(map(type, known))
+    if kinds <= {int, float} and not any(type(each) is int and abs(each) > _MAX_EXACT for each in known):
+        return cells
+    if kinds == {bool}:
+        return cells
+    return [each if each is None or isinstance(each, str) else dumps(each) for each in cells]
 
 
 def _lines(value: Any) -> Iterator[Mapping[Any, Any]]:

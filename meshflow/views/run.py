@@ -43,6 +43,7 @@ from meshflow.protocol.records import (
     Noted,
     PackEnded,
     PackStarted,
+    RowInputs,
     RunEnded,
     RunRecord,
     SingleEntry,
@@ -171,6 +172,8 @@ class DagView(Struct, frozen=False):
     """Those of its tasks so far (`core/run/notes.py`)."""
     misfits: list[str] = field(default_factory=list)
     """What its owners have noted about the packages of nodes."""
+    inputs: dict[str, RowInputs | None] = field(default_factory=dict)
+    """Those of the rows of each mapped task."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -604,6 +607,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     if entry.rows is not None:
         first, count = len(dag.tasks), len(entry.rows)
         task.instances, task.links = range(first, first + count), entry.links
+        dag.inputs[task.name] = entry.inputs
         if entry.links is None and entry.follows:
             task.links = dict.fromkeys(dag.spec_of(entry.task).follows)
         dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]

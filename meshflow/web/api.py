@@ -301,7 +301,7 @@ ENDPOINTS = (
     Endpoint("GET", "/queues", _query(queries.queues), "The queues, their nodes, and the runs that wait for them."),
     Endpoint("POST", "/nodes/{node}/drain", _query(_drain), "Let a node finish its tasks and leave."),
     Endpoint("GET", "/runs", _query(queries.runs), "Runs, newest first.",
-             {"q": "words that a run has to have", "state": "states, with commas", "workflow": "a name",
+             {"q": "words that a run has to have, or NAME=VALUE", "state": "states, with commas", "workflow": "a name",
               "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Endpoint("POST", "/runs", _submit, "Submit a workflow.",
              body={"workflow": "its name", "arguments": "an object with its arguments"}),

@@ -10,7 +10,8 @@ import base64
 import io
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -31,13 +32,15 @@ from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.session.runs.data import fetcher
+from meshflow.session.runs.durable import has_calls, read_calls
 from meshflow.session.runs.exports import copy_file, export, format_of
 from meshflow.session.runs.results import Pickle, find_result, result_readers, save_requester
 from meshflow.session.runs.return_values import load_result, load_rows, size_bytes, split_task, user_data
-from meshflow.session.runs.rows import in_format
+from meshflow.session.runs.rows import in_format, read_rows
 from meshflow.strict_json import dumps
+from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
-from meshflow.views.rows import Row, for_people, row_of, tally
+from meshflow.views.rows import Row, for_people, rows_of, tally, with_problem
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
@@ -85,6 +88,9 @@ def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offl
     reader, total = _Reader(client, view, is_offline), 0
     reader.read_notebooks(_started(view, task))  # First, so that there is room for those that have failed.
     for dag in view.dags.values():
+        if has_calls(view):
+            reader.read_calls(dag, task)
+            continue
         found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_relevance(dag)
         found = [each for each in found if each.state is State.COMPLETED]  # A map has, once it is split.
         reader.read(dag, found[: max(0, _MAX_TASKS - total)])
@@ -340,19 +346,15 @@ class _Reader:
         return partial(self._links, {"task": f"{dag.name}/{name}"}, _size(pickles.get(name)) <= MAX_BYTES)
 
     def _rows(self, dag: "DagView", task: "TaskView", pickles: _Pickles) -> list[Part]:
-        shown, every = _shown_instances(dag, task), [row_of(dag.tasks[place]) for place in task.instances or ()]
-        if not shown:
+        every, names = rows_of(dag, task), set(_sources(dag, task))
+        rows = [self._with_value(dag, row, pickles) for row in every if row.task in names]
+        if not rows:
             return [text_part(tally(every))]
-        rows = [self._row(dag, each, pickles) for each in shown]
         table, *others = parts_of_rows(rows, len(every), lambda row: self._links_of(dag, row.task, pickles))
         is_whole = len(rows) == len(every)
         table["caption"] = tally(rows if is_whole else every)
-        is_small = is_whole and sum(_size(pickles.get(row.task)) for row in rows) <= MAX_BYTES
-        formats = ("pkl",) if any(part["form"] == "picture" for part in others) else ("csv", "xlsx", "json")
-        query = {"task": f"{dag.name}/{task.name}", "rows": "1"}
-        if not any(_has_secret_name(row.value) for row in rows if self._is_offline):
-            table["downloads"] = self._links(query, is_small, in_format(rows, formats[0]), "rows", (), formats)
-            warn_of_misreading(table["downloads"], for_people(rows))
+        read_all = partial(iter, rows) if is_whole else partial(read_rows, self._client, self._view, dag, task)
+        self._add_downloads(table, others, f"{dag.name}/{task.name}", rows, read_all)
         if self._in_result and not others:  # The same values with their inputs say more.
             for part in parts_of([row.value for row in rows] + [None] * (len(every) - len(rows))):
                 if earlier := self._in_result.pop(_content(part), None):
@@ -361,13 +363,44 @@ class _Reader:
                     earlier |= text_part(f"the rows of {task.name}, below", name, "note")
         return [table, *others]
 
-    def _row(self, dag: "DagView", instance: "TaskView", pickles: _Pickles) -> Row:
-        if instance.state is not State.COMPLETED:
-            return row_of(instance)
+    def read_calls(self, dag: "DagView", task: str) -> None:
+        """The calls of `map_durable`, or those of one of its tasks, as rows."""
+        name = split_task(task)[1] or DAG_NAME
+        if parts := self.render(partial(self._calls, dag, name)):
+            more = {"dag": dag.name, "task": name, "parts": parts, "downloads": [], "are_calls": True}
+            self.results.append(document("shown", f"{dag.run}/{name}", **more))
+
+    def _calls(self, dag: "DagView", name: str) -> list[Part]:
+        every = list(read_calls(self._client, self._view, name))
+        if not every:
+            return []
+        rows = [every[place] for place in _shown([row.state for row in every])]
+        table, *others = parts_of_rows(rows, len(every), lambda _: None)
+        table["caption"] = tally(every)
+        self._add_downloads(table, others, f"{dag.name}/{name}", rows, partial(iter, every))
+        return [table, *others]
+
+    def _add_downloads(
+        self, table: Part, others: Sequence[Part], task: str, shown: list[Row], read_all: Callable[[], Iterator[Row]]
+    ) -> None:
+        """Give the table of a map the files with all its rows. Only a report must read them now."""
+        formats = ("pkl",) if any(part["form"] == "picture" for part in others) else ("csv", "xlsx", "json")
+        query, rows = {"task": task, "rows": "1"}, _if_small(read_all()) if self._is_offline else shown
+        table["downloads"] = []
+        if rows and not (self._is_offline and any(_has_secret_name(row.value) for row in rows)):
+            table["downloads"] = self._links(query, True, in_format(rows, formats[0]), "rows", (), formats)
+            warn_of_misreading(table["downloads"], for_people(rows))
+        if not table["downloads"]:
+            command = shlex.join(["meshflow", "result", self._view.run, task, "--rows", "-O", f"rows.{formats[0]}"])
+            table["caption"] += f"; for a file with all of them: {command}"
+
+    def _with_value(self, dag: "DagView", row: Row, pickles: _Pickles) -> Row:
+        if row.state != State.COMPLETED.value:
+            return row
         try:
-            return row_of(instance, returned_by(self._load(dag, instance.name, pickles)))
+            return row._replace(value=returned_by(self._load(dag, row.task, pickles)))
         except Exception as problem:  # As in `render`.
-            return row_of(instance, problem=self._why_unread(problem))
+            return with_problem(row, self._why_unread(problem))
 
     def _load(self, dag: "DagView", name: str, pickles: _Pickles) -> MultiTaskData:
         if isinstance(found := pickles[name], str):
@@ -406,15 +439,28 @@ def _sources(dag: "DagView", task: "TaskView") -> list[str]:
     """The tasks whose values are the result of this one."""
     if task.instances is None:
         return [task.name]
-    return [each.name for each in _shown_instances(dag, task)]
+    instances = [dag.tasks[place] for place in task.instances]
+    return [instances[place].name for place in _shown([each.state._value_ for each in instances])]
 
 
-def _shown_instances(dag: "DagView", task: "TaskView") -> list["TaskView"]:
-    """In their order. Of too many, the first failed ones get up to half of the room, and then the completed ones."""
-    places = task.instances or range(0)
-    failed = {*islice((place for place in places if dag.tasks[place].state is State.FAILED), _MAX_INSTANCES // 2)}
-    ranked = sorted(places, key=lambda place: (place not in failed, dag.tasks[place].state is not State.COMPLETED))
-    return [dag.tasks[place] for place in sorted(ranked[:_MAX_INSTANCES])]
+def _shown(states: Sequence[str]) -> list[int]:
+    """The places of the rows to show. Of too many, the first failed ones get up to half of the room, and then the
+    completed ones."""
+    places = range(len(states))
+    failed = {*islice((place for place in places if states[place] == "failed"), _MAX_INSTANCES // 2)}
+    ranked = sorted(places, key=lambda place: (place not in failed, states[place] != "completed"))
+    return sorted(ranked[:_MAX_INSTANCES])
+
+
+def _if_small(rows: Iterator[Row]) -> list[Row]:
+    """All rows, or none if their values are too large for a report. The rest is not read then."""
+    found, remaining_bytes = [], _MAX_EMBEDDED_BYTES
+    for row in rows:
+        found.append(row)
+        remaining_bytes -= size_bytes(row.value)
+        if remaining_bytes < 0:
+            return []
+    return found
 
 
 def _size(pickle: "Pickle | str | None") -> int:

@@ -101,7 +101,7 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     return [text_part(text, name)]
 
 
-def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Links]) -> list[Part]:
+def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Links | None]) -> list[Part]:
     """The table of some of the `total` rows of a map. The pictures and tables in their values follow it."""
     lines, parts, left_out = [], list[Part](), 0
     for row in rows:
@@ -115,7 +115,7 @@ def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Lin
         lines.append(row._replace(value=small))
         for at, (value, key) in large.items():
             if len(parts) < _MAX_ROW_PARTS:
-                parts += parts_of(value, f"{row.task} {row.input}".strip() + key, links_of(row), at)
+                parts += parts_of(value, f"{row.task} {row.label}".strip() + key, links_of(row), at)
             else:
                 left_out += 1
     cells = for_people(lines)

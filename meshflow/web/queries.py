@@ -5,7 +5,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain, islice, takewhile
+from itertools import chain, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, cast
 
@@ -31,7 +31,7 @@ from meshflow.client.documents import (
     warning_document,
 )
 from meshflow.client.pools import pools_of
-from meshflow.client.run_search import all_runs
+from meshflow.client.run_search import RunSearch, all_runs
 from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.core.reasons import failures
 from meshflow.errors import StoreUnavailable, UsageError
@@ -57,6 +57,7 @@ _MAX_TASKS = 1000
 _MAX_SPANS = 2000
 _MAX_EXPLAINED = 20
 """The maximum number of open runs in a list with reasons for their states."""
+_PAIR = re.compile("([^=]+)=(.+)")
 
 
 class QueryRequest(NamedTuple):
@@ -185,15 +186,9 @@ def _waiting_since(view: "RunView") -> dict[str, list[float]]:
 def runs(context: QueryContext, request: QueryRequest) -> Document:
     """Runs, newest first."""
     query, limit = request.query_params, _limit(request, _MAX_LISTED, 100)
-    words, states = query.get("q", "").lower().split(), [each for each in query.get("state", "").split(",") if each]
-
-    def matches(record: RunRecord) -> bool:
-        if states and record.state.value not in states:
-            return False
-        text = f"{record.run} {record.name} {_search_text(record)}".lower() if words else ""
-        return all(word in text for word in words)
-
-    records = list(islice(filter(matches, _records(context, request)), limit + 1))
+    states, words = [each for each in query.get("state", "").split(",") if each], query.get("q", "").split()
+    pages = ([each for each in page if not states or each.state.value in states] for page in _pages(context, request))
+    records = list(islice(chain.from_iterable(_with_words(context, page, words) for page in pages), limit + 1))
     has_more, records = len(records) > limit, records[:limit]
     is_any_open = any(not record.state.is_final for record in records)
     counted = {record.run: record for record in context.client.runs(is_open=True)} if is_any_open else {}
@@ -217,13 +212,29 @@ def _search_text(record: RunRecord) -> str:
     return " ".join([hide_passwords(record.reason), *(f"{name}={value}" for name, value in arguments.items())])
 
 
-def _records(context: QueryContext, request: QueryRequest) -> Iterator[RunRecord]:
+def _with_words(context: QueryContext, records: list[RunRecord], words: Sequence[str]) -> list[RunRecord]:
+    """The runs that show all these words. Words `NAME=VALUE` may instead fit as they do for `meshflow runs`."""
+
+    def shows(record: RunRecord, wanted: Sequence[str]) -> bool:
+        text = f"{record.run} {record.name} {_search_text(record)}".lower() if wanted else ""
+        return all(word.lower() in text for word in wanted)
+
+    pairs = {pair[1]: pair[2] for pair in map(_PAIR.fullmatch, words) if pair}
+    plain = [word for word in words if not _PAIR.fullmatch(word)]
+    records = [record for record in records if shows(record, plain)]
+    if not pairs:
+        return records
+    fitting = {record.run for record in RunSearch(context.client, pairs).fitting(records)}
+    return [record for record in records if record.run in fitting or shows(record, words)]
+
+
+def _pages(context: QueryContext, request: QueryRequest) -> Iterator[list[RunRecord]]:
     """The runs of the workflow and the time in the request."""
-    since, found = (
-        _time(request, "since"),
-        all_runs(context.client, request.query_params.get("workflow") or None, _time(request, "before")),
-    )
-    return takewhile(lambda record: since is None or record.created_at >= since, chain.from_iterable(found))
+    since = _time(request, "since") or 0.0
+    for page in all_runs(context.client, request.query_params.get("workflow") or None, _time(request, "before")):
+        yield [record for record in page if record.created_at >= since]
+        if page and page[-1].created_at < since:
+            return
 
 
 def _time(request: QueryRequest, name: str) -> float | None:

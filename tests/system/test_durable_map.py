@@ -85,7 +85,7 @@ def test_commands_show_the_results_and_errors_of_the_calls(calm: RealMesh) -> No
     shown = calm.cli("result", bad.id)
     assert (shown.returncode, "ZeroDivisionError" in shown.stdout, "0.5" in shown.stdout) == (4, True, True)
     assert [(row.input, row.state, row.value) for row in bad.rows()] == [
-        ("call=0", "completed", 1.0),
-        ("call=1", "failed", None),
-        ("call=2", "completed", 0.5),
+        ({"x": 1}, "completed", 1.0),
+        ({"x": 0}, "failed", None),
+        ({"x": 2}, "completed", 0.5),
     ]

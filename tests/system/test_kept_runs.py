@@ -35,7 +35,7 @@ def test_kept_steps_print_no_rows_but_their_own_results(mesh: RealMesh, tmp_path
     mesh.write("pipe.py", PIPE.replace("FOLDER", repr(str(tmp_path / "lab"))))
     first = mesh.cli("run", "pipe.py", "measures=true")
     assert first.stderr.endswith("(3 ran, 0 kept)\n")
-    assert "out/a.txt" in first.stdout
+    assert (first.stdout.split(), f"made {tmp_path}/lab/out/a.txt" in first.stderr) == (["measure", "size", "3"], True)
 
     second = mesh.cli("run", "pipe.py")
     assert second.stdout == ""

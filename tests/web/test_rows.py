@@ -8,6 +8,7 @@ import pickle
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import urlencode
 
 import numpy as np
 import pytest
@@ -88,18 +89,36 @@ def pools(bad: str = "none"):
     return pool.map(clean.map([dict(sample=s, group=g, wait=w, bad=bad) for s, g, w in rows]).group("group", "bad"))
 """
 
+SHEET = """
+from meshflow import task, workflow
+
+@task
+def load(row):
+    return row["n"]
+
+@task
+def invert(number):
+    return 1 / (number - 250)
+
+@workflow
+def sheet():
+    rows = [dict(n=n, file=f"/data/beamline/2026/raw/run_{n:05}/frames.h5", operator="Ann") for n in range(300)]
+    return invert.map(load.map(rows))
+"""
+FILE = "/data/beamline/2026/raw/run_00250/frames.h5"
+
 ERROR = "RuntimeError: no convergence"
 GOOD = {"centre": 28.5, "state": "fine"}
 ROWS = [
-    Row("fit[0]", "sample=S40", "completed", GOOD),
-    Row("fit[1]", "sample=S41", "failed", None, ERROR),
-    Row("fit[2]", "sample=S42", "completed", GOOD),
+    Row("fit[0]", {"sample": "S40"}, "completed", GOOD, "", "sample=S40"),
+    Row("fit[1]", {"sample": "S41"}, "failed", None, ERROR, "sample=S41"),
+    Row("fit[2]", {"sample": "S42"}, "completed", GOOD, "", "sample=S42"),
 ]
 LINES = [
-    ["task", "input", "state", "centre", "state (2)", "error"],
-    ["fit[0]", "sample=S40", "completed", "28.5", "fine", ""],
-    ["fit[1]", "sample=S41", "failed", "", "", ERROR],
-    ["fit[2]", "sample=S42", "completed", "28.5", "fine", ""],
+    ["task", "sample", "state", "centre", "state (2)", "error"],
+    ["fit[0]", "S40", "completed", "28.5", "fine", ""],
+    ["fit[1]", "S41", "failed", "", "", ERROR],
+    ["fit[2]", "S42", "completed", "28.5", "fine", ""],
 ]
 
 
@@ -108,7 +127,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
     """One node, which serves the page."""
     made = RealMesh(tmp_path_factory.mktemp("rows") / "mesh")
     try:
-        for name, text in {"fits.py": FITS, "both.py": BOTH, "pools.py": POOLS}.items():
+        for name, text in {"fits.py": FITS, "both.py": BOTH, "pools.py": POOLS, "sheet.py": SHEET}.items():
             made.write(name, text)
         made.start("lab1", DEFAULT_QUEUES, 4, "--web", "0", "--memory", "8GB")
         made.await_ready()
@@ -134,6 +153,12 @@ def ended(mesh: RealMesh, script: str, **arguments: str) -> RunHandle:
 def failed(mesh: RealMesh) -> RunHandle:
     """A map of a map, whose second row has failed."""
     return ended(mesh, "fits.py", bad="S41")
+
+
+@pytest.fixture(scope="module")
+def sheet(mesh: RealMesh) -> RunHandle:
+    """More rows than the page shows, with inputs that no label holds."""
+    return ended(mesh, "sheet.py")
 
 
 @pytest.fixture(autouse=True)
@@ -172,7 +197,8 @@ def test_a_running_map_has_the_rows_so_far(mesh: RealMesh, folder: Path) -> None
 def test_the_page_and_the_report_have_the_rows(mesh: RealMesh, failed: RunHandle, address: str) -> None:
     shown = json.loads(fetch(f"{address}api/v1/runs/{failed.id}/made")[2])["results"]["items"][0]
     [table] = shown["parts"]
-    assert [table["columns"], *table["rows"]] == LINES
+    assert table["columns"] == ["task", "input", *LINES[0][2:]]
+    assert table["rows"] == [[task, f"sample={sample}", *rest] for task, sample, *rest in LINES[1:]]
     content = fetch(address + table["downloads"][0]["url"])[2]
     assert [*csv.reader(io.StringIO(content.decode()))] == LINES
     assert [Row(**each) for each in pickle.loads(fetch(address + shown["downloads"][1]["url"])[2])] == ROWS
@@ -209,6 +235,37 @@ def test_runs_are_found_by_rows(mesh: RealMesh, failed: RunHandle, wanted: dict[
     assert (failed.id in [each.record.run for each in RunSearch(mesh.client(), wanted).first(None)]) is is_found
 
 
+def test_exports_and_reports_have_all_rows_with_whole_inputs(mesh: RealMesh, sheet: RunHandle) -> None:
+    assert mesh.cli("result", sheet.id, "--rows", "-O", "sheet.csv").returncode == 0
+    content = (mesh.work / "sheet.csv").read_bytes()
+    lines = [*csv.DictReader(io.StringIO(content.decode()))]
+    assert [(each["file"], each["operator"]) for each in lines if each["state"] == "failed"] == [(FILE, "Ann")]
+    [table] = list_artifacts(mesh.client(), sheet.view(), is_offline=True)["results"]["items"][0]["parts"]
+    assert (len(table["rows"]), base64.b64decode(table["downloads"][0]["url"].partition(",")[2])) == (200, content)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_found"), [(f"file={FILE} n=250", True), ("operator=Ann", True), (f"file={FILE} n=251", False)]
+)
+def test_command_and_page_find_whole_inputs(
+    mesh: RealMesh, sheet: RunHandle, address: str, words: str, is_found: bool
+) -> None:
+    found = RunSearch(mesh.client(), dict(word.split("=") for word in words.split())).first(None)
+    listed = json.loads(fetch(f"{address}api/v1/runs?{urlencode({'q': words})}")[2])["items"]
+    assert [each.record.run for each in found] == [each["id"] for each in listed] == [sheet.id] * is_found
+
+
+def test_durable_calls_are_rows_on_the_page_and_in_searches(mesh: RealMesh, address: str) -> None:
+    run = mesh.client().map_durable(lambda divisor: 1 / divisor, [1, 0, 2], calls_per_task=2)
+    run.wait(PATIENCE_S)
+    [shown] = json.loads(fetch(f"{address}api/v1/runs/{run.id}/made")[2])["results"]["items"]
+    [table] = shown["parts"]
+    assert table["rows"][1] == ["0-1", "divisor=0", "failed", "", "ZeroDivisionError: division by zero"]
+    assert fetch(address + table["downloads"][0]["url"])[2].splitlines()[3] == b"2-2,2,completed,0.5,"
+    assert [each.record.run for each in RunSearch(mesh.client(), {"divisor": "2"}).first(None)] == [run.id]
+    assert mesh.cli("result", run.id, "2-2").stdout.strip("[]\n") == "0.5"
+
+
 def test_the_page_has_use_beside_request_and_the_path_of_one_row(mesh: RealMesh, failed: RunHandle) -> None:
     context = queries.QueryContext(mesh.client())
     slots = queries.slots(context, queries.QueryRequest({"run": failed.id}))
@@ -222,8 +279,8 @@ def test_the_page_has_use_beside_request_and_the_path_of_one_row(mesh: RealMesh,
 def test_steps_behind_a_group_have_rows_and_links(mesh: RealMesh) -> None:
     run = ended(mesh, "pools.py", bad="A")
     blocked, good = run.rows()
-    assert (blocked.input, blocked.value, "clean[0]" in blocked.error) == ("group=0", None, True)
-    assert (good.input, good.value["pooled"]) == ("group=1", "A/1.txt")
+    assert (blocked.label, blocked.value, "clean[0]" in blocked.error) == ("group=0", None, True)
+    assert (good.input["group"], good.value["pooled"]) == (1, "A/1.txt")
     links = next(task.links for task in run.view().tasks if task.name == "group")
     assert links == {"clean": ((0,), (1, 2))}
 

@@ -40,6 +40,7 @@ def result(
     the end of the run, and prints what its last task returned. Of a map that is not complete, it gives all rows, and
     then fails, unless --rows has asked for them.
     """
+    from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.results import RunFailed
     from meshflow.session.runs.return_values import load_result, load_rows, user_data
     from meshflow.sources.import_guard import redirect_output
@@ -49,7 +50,10 @@ def result(
     with open_reader() as client:
         run = client.run(name)
         if not task and not run.state.is_final:
-            client.mesh.check_versions()  # Without a node, it would never end.
+            if client.mesh.is_offline:
+                raise NoMesh(
+                    f"run {run.id} has not ended, and no node is up to go on with it", "start one: meshflow up"
+                )
             hint(f"waiting for the end of run {run.id}")
         try:
             with redirect_output():  # Modules of users may print when they are imported.
@@ -129,7 +133,7 @@ def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output
     elif rows:
         _print(for_people([row._replace(value="<missing>", error="") if is_unread(row) else row for row in rows]))
     if output == "text":
-        failed = [f"{row.task} {row.input}".strip() for row in rows if row.state == "failed"]
+        failed = [f"{row.task} {row.label}".strip() for row in rows if row.state == "failed"]
         hint(tally(rows) + (f"; failed: {list_names(failed, _MAX_NAMED)}" if failed else ""))
         if unread := next(filter(is_unread, rows), None):
             hint(f"warning: {unread.error}")

@@ -533,6 +533,8 @@ class DagOwner:
 
     def _end_attempt(self, end: TaskEnded) -> list[Effect]:
         was, weight = self.fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels) + len(end.needs)
+        if end.inputs:
+            weight += sum(map(len, end.inputs.values()))
         step = self._record_entry(end, weight + rows_bytes(end.rows or end.new_rows))
         self._prioritize(order.memory_blockers(self.fold, end.task), end.value.holder)
         if end.rows:

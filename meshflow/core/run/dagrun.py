@@ -333,7 +333,7 @@ class DagRun(TaskGraph):
         if entry.reason:
             self._notes = merged(self._notes, entry.reason)
         if entry.labels:
-            self._labels[task] = entry.labels
+            self._labels[task], self._inputs[task] = entry.labels, entry.inputs
         if entry.rows is not None:
             self._add_instances(task, entry.rows, self._links_of(entry))
             self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
@@ -343,7 +343,7 @@ class DagRun(TaskGraph):
             self._note_large(task, rows)
         is_renewed = entry.new_rows is not None
         if entry.rows is not None or is_renewed:
-            entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None)
+            entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None, inputs=None)
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"

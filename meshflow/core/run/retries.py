@@ -14,6 +14,7 @@ from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amount_text, amounts_of
+from meshflow.protocol.row_inputs import inputs_after
 from meshflow.protocol.structs import replace
 
 
@@ -45,8 +46,8 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
         return replace(end, error=report.error) if report.error and not retry else end
     if not fold.is_split(task):
         links = remover_links(fold, task) if fold.tasks.shapes[task].is_remover else report.links
-        labels = _labels(report.labels, len(rows), fold.earlier_labels(task) if report.links is None else "")
-        return replace(end, labels=labels, needs=report.needs, links=links, follows=follows and links is None)
+        end = replace(end, needs=report.needs, links=links, follows=follows and links is None)
+        return _with_inputs(end, report, fold, len(rows))
     if len(rows) != (count := len(fold.instances(task))):
         what = "made again" if fold.temporaries.remade else "lost with their node"
         reason = f"its lists were {what}; they had {count} elements, and have {len(rows)} now"
@@ -68,12 +69,14 @@ def out_of_memory_entry(end: TaskEnded, fold: DagRun, nodes: Sequence[Amounts]) 
     return replace(end, reason=f"{summary}; {memory_advice(more)}{newline}{rest}")
 
 
-def _labels(own: str, count: int, earlier: str) -> str:
-    """The labels of `count` rows. A map that follows a map goes on naming the same samples."""
-    lines = own.split("\n") if own and own.count("\n") + 1 == count else []
-    if earlier and earlier.count("\n") + 1 == count:
-        lines = labels_after(earlier.split("\n"), lines)
-    return "\n".join(lines)
+def _with_inputs(end: TaskEnded, report: Finished, fold: DagRun, count: int) -> TaskEnded:
+    """With the labels and inputs of `count` rows. A map that follows a map goes on naming the same samples."""
+    lines = report.labels.split("\n") if report.labels and report.labels.count("\n") + 1 == count else []
+    labels, earlier = fold.earlier_rows(end.task)
+    if report.links is not None or not labels or labels.count("\n") + 1 != count:
+        return replace(end, labels="\n".join(lines), inputs=report.inputs)
+    inputs = earlier and inputs_after(earlier, report.inputs or {}, fold.tasks.names[end.task])
+    return replace(end, labels="\n".join(labels_after(labels.split("\n"), lines)), inputs=inputs)
 
 
 def lost_entry(

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from meshflow.protocol.graph import AFTER_SLOT, DagSpec, Tasks, TaskSpec
-from meshflow.protocol.records import TaskEnded
+from meshflow.protocol.records import RowInputs, TaskEnded
 
 T = TypeVar("T")
 
@@ -67,6 +67,8 @@ class TaskGraph:
         """The mapped tasks that could follow their parents, but whose splits need all rows."""
         self._labels: dict[int, str] = {}
         """`{mapped task: the labels of its instances, as lines}`."""
+        self._inputs: dict[int, RowInputs | None] = {}
+        """Their inputs."""
 
     def has_parents(self, task: int) -> bool:
         """Whether the task is not a root."""
@@ -221,11 +223,11 @@ class TaskGraph:
         names = {self.tasks.names[child] for child in self._children[parent]}
         return tuple(name for name in entry.limit if name not in names)
 
-    def earlier_labels(self, task: int) -> str:
-        """The labels of the mapped task whose results are the elements of this one; empty: there are none."""
+    def earlier_rows(self, task: int) -> tuple[str, RowInputs | None]:
+        """The labels and inputs of the map whose results are the elements of this one; empty: there are none."""
         names = self.tasks.shapes[task].follows
         parents = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in names]
-        return next((self._labels[parent] for parent in parents if parent in self._labels), "")
+        return next(((self._labels[each], self._inputs[each]) for each in parents if each in self._labels), ("", None))
 
     def _label(self, task: int) -> str:
         mapped = self._mapped.get(task, task)

@@ -113,9 +113,11 @@ def attempts_of(report: Report | Spooled) -> tuple[Attempt, ...]:
 def size_of(report: Report) -> int:
     """The size of the values and texts in a report, in bytes."""
     if isinstance(report, Finished):
-        return sum(_ROW_BYTES + len(end.value.inline) + len(end.dependencies) for end in report.kept) + (
-            len(report.value.inline) + len(report.reason) + len(report.labels + report.needs) + rows_bytes(report.rows)
-        )
+        size = len(report.value.inline) + len(report.reason) + len(report.labels + report.needs)
+        if report.inputs:
+            size += sum(map(len, report.inputs.values()))
+        size += sum(_ROW_BYTES + len(end.value.inline) + len(end.dependencies) for end in report.kept)
+        return size + rows_bytes(report.rows)
     if isinstance(report, Completed):
         return sum(map(len, report.values))
     return len(report.chunk.data) if isinstance(report, Output) else 0

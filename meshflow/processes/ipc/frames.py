@@ -92,6 +92,7 @@ class TaskEnded(Struct):
     error: bytes = b""
     links: records.Links | None = None
     temporary: records.Temporary | None = None
+    inputs: records.RowInputs | None = None
 
 
 class TasksCompleted(Struct):

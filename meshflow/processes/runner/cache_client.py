@@ -27,7 +27,7 @@ from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
-from meshflow.protocol.records import CACHED, Links, State, TaskEnded, Temporary, Usage, Value
+from meshflow.protocol.records import CACHED, Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import Answer, GetBlob, GetField, PutBlob
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
@@ -69,6 +69,7 @@ class Outcome(Struct):
     error: bytes = b""
     links: Links | None = None
     temporary: Temporary | None = None
+    inputs: RowInputs | None = None
 
 
 class CacheEntry:

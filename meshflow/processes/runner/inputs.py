@@ -61,6 +61,9 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
 
     Raises the exceptions of `Mappable.rows` and `dump_rows`.
     """
+    from meshflow.labels import labels_of  # Most task processes split no lists.
+    from meshflow.protocol.row_inputs import pack_inputs
+
     counts, numbers = {each.task: each.count for each in job.inputs if each.count}, dict[str, list[int]]()
     for parent, _, number in (each.task.rpartition("[") for each in job.inputs if each.is_item):
         numbers.setdefault(parent, []).append(int(number[:-1]))
@@ -75,7 +78,8 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
         result[FORESIGHT_KEY] = split.foresight
     rows, file = _dump(task, split.rows, job, files)
     outcome = Outcome(State.COMPLETED, f"{len(rows)} rows", dump_inline(result), None, rows, rows_file=file)
-    return replace(outcome, labels="\n".join(split.labels), needs=lines, links=split.links), split
+    labels, inputs = "\n".join(labels_of(split.columns)), pack_inputs(split.columns)
+    return replace(outcome, labels=labels, inputs=inputs, needs=lines, links=split.links), split
 
 
 def _dump(

@@ -576,7 +576,7 @@ def _end_frame(
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels, outcome.needs)
     last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length, outcome.error)
-    return TaskEnded(number, *first, 0, *more, *last, outcome.links, outcome.temporary), large
+    return TaskEnded(number, *first, 0, *more, *last, outcome.links, outcome.temporary, outcome.inputs), large
 
 
 def describe(exc: BaseException) -> str:

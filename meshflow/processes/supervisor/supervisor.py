@@ -503,6 +503,7 @@ class Supervisor:
                 ended.error,
                 ended.links,
                 ended.temporary,
+                ended.inputs,
             ),
             large,
             persist=head.job.persists(attempt),

@@ -1,9 +1,11 @@
 """Calls of a function as a run: `Client.map_durable` creates it, and `RunHandle.results` reads it."""
 
+import dataclasses
 import warnings
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
 
+from meshflow.labels import label_of
 from meshflow.models.option_table import FORMER_NAMES, For, named_options, names_for
 from meshflow.models.task_data import value_of
 from meshflow.packing.calls import accepts, check_keywords, load_results, unpack_flat
@@ -12,13 +14,20 @@ from meshflow.packing.submission import Submission, pack_dag
 from meshflow.passwords import hide_passwords
 from meshflow.pickling.pickler import format_error
 from meshflow.protocol.records import State
+from meshflow.protocol.row_inputs import pack_inputs, unpack_inputs
+from meshflow.protocol.structs import replace
 from meshflow.session.runs.results import Ask, Fetch, failure_of, result_readers
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
+from meshflow.tasks.mapping import columns_of
+from meshflow.tasks.signatures import positional_names
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row, row_of
 from meshflow.views.run import RunView, TaskView
 
-_DAG = f"{DAG_NAME}:1"
+if TYPE_CHECKING:
+    from meshflow.session.runs.session import Session
+
+CALLS_DAG = f"{DAG_NAME}:1"
 
 
 def pack_calls(
@@ -36,9 +45,13 @@ def pack_calls(
     options = named_options(For.DURABLE_CALLS, {word: keywords.pop(word) for word in names if word in keywords})
     check_keywords(function, keywords, For.DURABLE_CALLS)
     _warn_of_taken(function, {"name": name, **options})
+    rows = list(rows)
     dag = calls_dag(function, rows, keywords=keywords, **options)
     function_name: str = getattr(function, "__name__", type(function).__name__)
-    return pack_dag(name or function_name, dag, function=function)
+    packed = pack_dag(name or function_name, dag, function=function)
+    definition = packed.dags[DAG_NAME]
+    spec = replace(definition.spec, call_inputs=pack_inputs(columns_of(positional_names(function), rows)))
+    return dataclasses.replace(packed, dags={DAG_NAME: replace(definition, spec=spec)})
 
 
 def _warn_of_taken(function: Callable[..., object], options: dict[str, Any]) -> None:
@@ -55,7 +68,9 @@ def _warn_of_taken(function: Callable[..., object], options: dict[str, Any]) -> 
 
 def has_calls(view: RunView) -> bool:
     """Whether `map_durable` has started this run."""
-    return list(view.dags) == [_DAG] and all(task.name.replace("-", "").isdigit() for task in view.dags[_DAG].tasks)
+    return list(view.dags) == [CALLS_DAG] and all(
+        task.name.replace("-", "").isdigit() for task in view.dags[CALLS_DAG].tasks
+    )
 
 
 def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetch: "Fetch | None" = None) -> list[Any]:
@@ -68,7 +83,7 @@ def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetc
     if view.state is not State.COMPLETED and not return_exceptions:
         raise failure_of(view)
     results: list[Any] = []
-    for task, outcomes in _outcomes(ask, view, fetch):
+    for task, outcomes in _outcomes(ask, view, view.dags[CALLS_DAG].tasks, fetch):
         if outcomes is None:
             results += [failure_of(view) for _ in calls_of(task.name)]
         for is_returned, result in outcomes or ():
@@ -78,26 +93,35 @@ def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetc
     return results
 
 
-def rows_of(ask: Ask, view: RunView, fetch: "Fetch") -> list[Row]:
-    """A row for each call of a run that `has_calls`. Its input is its number."""
-    rows = []
-    for task, outcomes in _outcomes(ask, view, fetch):
-        own = [row_of(task)._replace(input=f"call={number}") for number in calls_of(task.name)]
+def read_calls(client: "Session", view: RunView, name: str | None = None) -> Iterator[Row]:
+    """A row for each call of a run that `has_calls`, or of its task with this name.
+
+    Raises:
+        NotFound: it has no such task.
+    """
+    dag = view.dags[CALLS_DAG]
+    tasks = [each for each in dag.tasks if name in (None, DAG_NAME, each.name)]
+    if dag.tasks and not tasks:
+        raise NotFound(f"run {view.run} has no task {name!r}; for all its calls, leave it out")
+    count = calls_of(dag.tasks[-1].name).stop if dag.tasks else 0
+    known = dag.spec.call_inputs if dag.spec else None
+    inputs = unpack_inputs(known, count) if known else [{"call": number} for number in range(count)]
+    for task, outcomes in _outcomes(client.ask, view, tasks, client.mesh.fetch):
+        own = [row_of(task, inputs[each])._replace(label=label_of(inputs[each])) for each in calls_of(task.name)]
         for place, (is_returned, result) in enumerate(outcomes or ()):
             if is_returned:
                 own[place] = own[place]._replace(value=result)
             else:
                 error = hide_passwords(format_error(result)).partition("\n")[0]
                 own[place] = own[place]._replace(state=State.FAILED.value, error=error)
-        rows += own
-    return rows
+        yield from own
 
 
 def _outcomes(
-    ask: Ask, view: RunView, fetch: "Fetch | None"
+    ask: Ask, view: RunView, tasks: Sequence[TaskView], fetch: "Fetch | None"
 ) -> Iterator[tuple[TaskView, Iterator[tuple[bool, Any]] | None]]:
     """Each task with what `load_results` gives for its calls; None: it has not completed."""
-    readers = result_readers(ask, view, _DAG)
-    for task in view.dags[_DAG].tasks:
+    readers = result_readers(ask, view, CALLS_DAG, {each.name for each in tasks})
+    for task in tasks:
         read = readers.pop(task.name, None)
         yield task, None if read is None else load_results(unpack_flat(value_of(load_data(read(None, fetch)))))

@@ -356,23 +356,19 @@ class RunHandle:
         return value_of(items)
 
     def rows(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> "list[Row]":
-        """Each row of a mapped task with its `task`, `input`, `state`, `value` and `error`, also if some have failed or
-        not ended. The arguments are those of `result`, and it waits as that does.
+        """Each row of a mapped task with its `task`, `input`, `state`, `value`, `error` and `label`, also if some have
+        failed or not ended. The arguments are those of `result`, and it waits as that does.
 
         Raises:
             WaitTimeout: the time is over; the run continues.
             NotFound: there is no such mapped task, or it has no rows yet.
             Ambiguous: several dag runs have one.
         """
-        from meshflow.session.runs import durable
-        from meshflow.session.runs.rows import find_map, read_rows
+        from meshflow.session.runs.rows import all_rows
 
         if task is None or timeout is not None:
             self.wait(timeout)
-        view = self.view()
-        if task is None and durable.has_calls(view):
-            return durable.rows_of(self._client.ask, view, self._client.mesh.fetch)
-        return read_rows(self._client, view, *find_map(view, task, dag))
+        return all_rows(self._client, self.view(), task, dag)
 
     def _small_result(self) -> bytes | None:
         """The pickled result of a completed run with one small dag that this program has submitted, if it is in the

@@ -22,7 +22,6 @@ from meshflow.session.runs.results import Pickle, available_results, failure_of,
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
-from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import find_outputs, outputs_of, without_files
@@ -50,8 +49,8 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         return _flow_result(run, task) if task else _run_result(run)
     dag, name = split_task(task)
     try:
-        if not task and _has_calls(run):
-            return _results_of_calls(run)
+        if _has_calls(run, is_awaited=not task):
+            return _results_of_calls(run, name or None)
         return run.result(name or None, dag)
     except MeshflowError:
         raise
@@ -59,16 +58,17 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
 
 
-def _has_calls(run: RunHandle) -> bool:
-    """Whether it is a run of `map_durable`, which has ended then."""
+def _has_calls(run: RunHandle, *, is_awaited: bool) -> bool:
+    """Whether it is a run of `map_durable`. If it `is_awaited`, it has ended then."""
     if run.session.ask(GetBlob(run.id, f"dag/{DAG_NAME}")) is None:
         return False
-    run.wait()
+    if is_awaited:
+        run.wait()
     return has_calls(run.view())
 
 
-def _results_of_calls(run: RunHandle) -> list[Any]:
-    rows = run.rows()
+def _results_of_calls(run: RunHandle, task: str | None) -> list[Any]:
+    rows = run.rows(task)
     if missing := sum(row.state != State.COMPLETED.value for row in rows):
         raise NotFound(f"{missing} of the {len(rows)} calls of run {run.id} have no result")
     return [row.value for row in rows]
@@ -145,8 +145,7 @@ def final_results(
     """By task, the result of each dag run, or those of its last tasks (`_final_tasks`). Tasks that have returned
     nothing are left out. Of a mapped task that has not completed, the completed instances are listed. The task of a
     flow stands for the results of that flow. `missing` gets the names of tasks whose large results were not kept.
-    With `made`, steps that return the rows with their files add the files to it, and have empty data: if nothing ran,
-    or if the rows repeat the lists of groups, and the cache keeps them.
+    With `made`, cached steps that make only files add these to it, and have empty data.
 
     Raises:
         MeshflowError: the result of a completed dag run is gone, or one cannot be unpickled here.
@@ -171,8 +170,8 @@ def _task_results(
         else {}
     )
     persisted = {each.name for each in dag.spec.tasks if each.persist} if dag.spec and len(pickles) < len(names) else ()
-    is_needless = made is not None and work_of(view).is_needless
-    cached = set() if made is None else _cached_maps(dag)
+    specs = Tasks.of(dag.spec.tasks if dag.spec else ())
+    file_steps = {name for name, shape in zip(specs.names, specs.shapes, strict=True) if shape.makes_only_files}
     for task in tasks:
         own = [pickles.pop(each.name, None) for each in _instances(dag, task)]
         if any(each is None for each in own):
@@ -182,8 +181,7 @@ def _task_results(
                 raise NotFound(f"the result of task {task.name!r} of run {run.id} no longer exists")
             continue
         loaded = [loader.load(each) for each in own if each is not None]
-        is_brief = is_needless or (task.name.partition("[")[0] in cached and all(map(_repeats_groups, loaded)))
-        if made is not None and is_brief and all(map(_is_row, loaded, _instances(dag, task))):
+        if made is not None and task.name.partition("[")[0] in file_steps:
             for data, each in zip(loaded, _instances(dag, task), strict=True):
                 made += [] if data is None else outputs_of(data, each.name)
             yield task.name, MultiTaskData()
@@ -191,36 +189,6 @@ def _task_results(
             yield from [] if loaded[0] is None else [(task.name, value_of(loaded[0]))]
         elif not loaded or any(data is not None for data in loaded):
             yield task.name, [None if data is None else returned_by(data) for data in loaded]
-
-
-def _cached_maps(dag: "DagView") -> set[str]:
-    tasks = Tasks.of(dag.spec.tasks if dag.spec else ())
-    shapes = zip(tasks.names, tasks.shapes, strict=True)
-    return {name for name, shape in shapes if shape.has_cache and shape.splits is not None}
-
-
-def _repeats_groups(data: MultiTaskData | None) -> bool:
-    """Whether a row has lists, as after `group`, and only names and whole numbers."""
-    row = None if data is None else value_of(data)
-    if not isinstance(row, dict) or not any(isinstance(cell, list) for cell in row.values()):
-        return False
-    return all(isinstance(each, str | int) for each in _items(row))
-
-
-def _items(row: Mapping[Any, Any]) -> list[Any]:
-    return [each for cell in row.values() for each in (cell if isinstance(cell, list) else [cell])]
-
-
-def _is_row(data: MultiTaskData | None, task: "TaskView") -> bool:
-    """Whether the task has returned nothing, or a dictionary that names its output, as steps do by default."""
-    row = None if data is None else value_of(data)
-    if data is None or row is None or isinstance(row, MultiTaskData):
-        return not user_data(row)
-    if not isinstance(row, dict):
-        return False
-    paths = {each.rstrip("/") for each in _items(row) if isinstance(each, str)}
-    made = [PurePosixPath(file.key) for file in outputs_of(data, task.name)]
-    return any(str(each) in paths for path in made for each in (path, *path.parents))
 
 
 def _flow_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:

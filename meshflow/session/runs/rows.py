@@ -1,6 +1,6 @@
 """Reads the rows of a map (`views/rows.py`), and gives them the forms of files. This unpickles the data of users."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -9,10 +9,11 @@ from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.runs.durable import has_calls, read_calls
 from meshflow.session.runs.exports import as_array
 from meshflow.session.runs.results import result_readers, save_requester
 from meshflow.views.references import Ambiguous, NotFound
-from meshflow.views.rows import Row, flat, for_people, row_of
+from meshflow.views.rows import Row, flat, for_people, rows_of, with_problem
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
@@ -56,25 +57,32 @@ def find_map(view: "RunView", task: str | None, dag: str | None) -> tuple["DagVi
 
 
 @rarely_collected
-def read_rows(client: "Session", view: "RunView", dag: "DagView", task: "TaskView") -> list[Row]:
+def all_rows(client: "Session", view: "RunView", task: str | None, dag: str | None) -> list[Row]:
+    """As `RunHandle.rows`, without waiting."""
+    if has_calls(view):
+        return list(read_calls(client, view, task))
+    return list(read_rows(client, view, *find_map(view, task, dag)))
+
+
+def read_rows(client: "Session", view: "RunView", dag: "DagView", task: "TaskView") -> Iterator[Row]:
     """All rows of a mapped task. A value that is gone or cannot be unpickled does not hide the others."""
-    instances = [dag.tasks[place] for place in task.instances or ()]
-    readers = result_readers(client.ask, view, dag.name, {each.name for each in instances})
+    rows = rows_of(dag, task)
+    readers = result_readers(client.ask, view, dag.name, {each.task for each in rows})
     request_save = save_requester(client.mesh)
 
-    def read(instance: "TaskView") -> Row:
-        if instance.name not in readers:
-            return row_of(instance)
+    def with_value(row: Row) -> Row:
+        if row.task not in readers:
+            return row
         try:
-            pickle = readers.pop(instance.name)(request_save, client.mesh.fetch)
+            pickle = readers.pop(row.task)(request_save, client.mesh.fetch)
         except NotFound as problem:
-            return row_of(instance, problem=str(problem))
+            return with_problem(row, str(problem))
         try:
-            return row_of(instance, returned_by(load_data(pickle)))
+            return row._replace(value=returned_by(load_data(pickle)))
         except Exception as problem:  # Unpickling runs code of users, which may raise anything.
-            return row_of(instance, problem=f"the result cannot be read here: {type(problem).__name__}: {problem}")
+            return with_problem(row, f"the result cannot be read here: {type(problem).__name__}: {problem}")
 
-    return [read(each) for each in instances]
+    return map(with_value, rows)
 
 
 def in_format(rows: Sequence[Row], form: str) -> Any:

@@ -388,7 +388,7 @@ const views = {
   },
 
   results: run => whenRead(madeBy(run), made => [
-    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
+    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, each.are_calls ? "Calls" : link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
     made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
 
   files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
