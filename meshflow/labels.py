@@ -32,6 +32,8 @@ _MAX_FIELDS = 4
 _MAX_COMPARED = 50
 _DEPTH = 2
 _MAX_WHOLE_ITEMS = 256
+_MAX_WHOLE_NUMBERS = 16
+"""A longer list of numbers is data, as an array is, and would take long to write."""
 _MAX_WHOLE_BITS = 1024
 
 _PRINTABLE_TYPES = (Number, date, time, timedelta, UUID, range, slice)
@@ -148,7 +150,8 @@ def _whole(value: Any, depth: int = 0) -> object:
         if not depth and (record := _record(value)) and len(record) <= _MAX_WHOLE_ITEMS:
             return {_text(key): HIDDEN if is_secret_name(key) else _whole(each, 1) for key, each in record.items()}
         if not depth and isinstance(value, list | tuple) and len(value) <= _MAX_WHOLE_ITEMS:
-            return [_whole(each, 1) for each in value]
+            is_array = len(value) > _MAX_WHOLE_NUMBERS and isinstance(value[0], Number)
+            return _text(value) if is_array else [_whole(each, 1) for each in value]
     return _text(value, "", depth)
 
 

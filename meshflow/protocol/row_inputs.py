@@ -17,12 +17,16 @@ from meshflow.protocol.records import RowInputs
 
 _MAX_BYTES = 4 * 1024 * 1024
 _MAX_COLUMN_CHARS = 32 * 1024 * 1024
+_MAX_CELLS = 4_000_000
+"""Further columns are left out, which bounds the time of a split."""
 _LINE_CELLS = 256
 
 
 def pack_inputs(columns: Mapping[str, Sequence[object]]) -> RowInputs:
     """Equally long lists, by their names, as `whole_columns` gives them."""
-    return _within_limit({name: _pack_column(cells) for name, cells in whole_columns(columns).items()})
+    whole, count = whole_columns(columns), max(map(len, columns.values()), default=0)
+    packed = {name: _pack_column(cells) for name, cells in islice(whole.items(), _MAX_CELLS // max(1, count))}
+    return _within_limit(dict.fromkeys(whole, b"") | packed)
 
 
 def unpack_inputs(inputs: RowInputs, count: int) -> list[dict[str, Any]]:

@@ -70,13 +70,13 @@ class Drawing(Struct):
 
 
 def stem(name: str) -> str:
-    """The name of a task without the number at its end."""
-    return name.rstrip(_DIGITS) or name
+    """The name of a task without the number at its end. The tasks of `map_durable` have only numbers."""
+    return name.rstrip(_DIGITS) or "calls"
 
 
 def stems(names: Iterable[str]) -> list[str]:
     """The same for many names, without a call for each."""
-    return [name.rstrip(_DIGITS) or name for name in names]
+    return [name.rstrip(_DIGITS) or "calls" for name in names]
 
 
 @rarely_collected

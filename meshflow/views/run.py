@@ -212,12 +212,12 @@ class DagView(Struct, frozen=False):
         nodes = sorted({each.node for each in own} - {""})
         state = state_of([*map(State, states)], all_started=all_started(own))
         has_ended, fresh = all(State(each).is_final for each in states), [each for each in own if not each.is_reused]
-        timed = fresh or own
+        timed, is_plain = fresh or own, len(states) == 1 and state is not State.FAILED
         return replace(
             task,
             state=state,
             node=",".join(nodes[:_MAX_NODES]) + ",…" * (len(nodes) > _MAX_NODES) or task.node,
-            reason=task.reason if len(states) == 1 else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
+            reason=task.reason if is_plain else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
             started_at=min(filter(None, [each.first_started_at or each.started_at for each in timed]), default=None),
             ended_at=max(filter(None, [each.ended_at for each in timed]), default=None) if has_ended else None,
             is_reused=not fresh,

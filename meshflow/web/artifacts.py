@@ -40,7 +40,7 @@ from meshflow.session.runs.rows import in_format, read_rows
 from meshflow.strict_json import dumps
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
-from meshflow.views.rows import Row, for_people, rows_of, tally, with_problem
+from meshflow.views.rows import Row, rows_of, tally, with_problem
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
@@ -388,8 +388,9 @@ class _Reader:
         query, rows = {"task": task, "rows": "1"}, _if_small(read_all()) if self._is_offline else shown
         table["downloads"] = []
         if rows and not (self._is_offline and any(_has_secret_name(row.value) for row in rows)):
-            table["downloads"] = self._links(query, True, in_format(rows, formats[0]), "rows", (), formats)
-            warn_of_misreading(table["downloads"], for_people(rows))
+            content = in_format(rows, formats[0])
+            table["downloads"] = self._links(query, True, content, "rows", (), formats)
+            warn_of_misreading(table["downloads"], content)
         if not table["downloads"]:
             command = shlex.join(["meshflow", "result", self._view.run, task, "--rows", "-O", f"rows.{formats[0]}"])
             table["caption"] += f"; for a file with all of them: {command}"

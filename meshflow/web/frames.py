@@ -18,6 +18,8 @@ _BAND_PIXELS = 1 << 20
 """A large array is read in bands of this size, so that it is never copied whole."""
 _PERCENTILES = (0.5, 99.5)
 """Black and white. With the whole range, one hot pixel would make all others black."""
+_FAR = 1000
+"""If most pixels lie in a range that is so many times narrower than the whole, the others are marks, such as gaps."""
 _NOT_FINITE = (230, 40, 160)
 
 
@@ -93,6 +95,12 @@ def _scale(shown: Any, low: float, high: float, array: Any) -> tuple[float, floa
     numpy = sys.modules["numpy"]
     if array.dtype.kind in "iu" and low < high == float(numpy.iinfo(array.dtype).max):
         shown = shown[shown < high]  # Detectors mark their gaps and bad pixels with this number.
+    if not shown.size:
+        return low, high
+    is_low = shown < low / 2 + high / 2
+    most = shown[is_low if 2 * is_low.sum() > is_low.size else ~is_low]
+    if 0 < most.max() / 2 - most.min() / 2 < (high / 2 - low / 2) / _FAR:
+        shown = most
     black, white = numpy.percentile(shown, _PERCENTILES, method="nearest")
     return (black, white) if black < white else (low, high)
 

@@ -24,6 +24,7 @@ LONG = "/data/beamline/2026/raw/run_00003/detector/frames.h5"
         (np.float32(0.1), {"x": 0.1}),
         (np.int64(3), {"x": 3}),
         ((1, Path(LONG)), {"x": [1, LONG]}),
+        ([0] * 100, {"x": "[0, 0, 0, 0, 0, 0, …]"}),
         (np.zeros((20, 30)), {"x": "<ndarray 20x30>"}),
         (namedtuple("Scan", "file n")(LONG, 1), {"file": LONG, "n": 1}),
         ({"url": "pg://ann:sesame@db/x", "token": "sesame"}, {"url": "pg://ann:***@db/x", "token": "***"}),

@@ -61,11 +61,20 @@ def test_a_hot_pixel_does_not_make_the_others_black() -> None:
     assert (pixels[50, 50], f"from 0 to {2**62 + 1}; black is 0, white 99" in caption) == (129, True)
 
 
-def test_the_gaps_of_a_detector_do_not_make_the_others_black() -> None:
-    array = np.tile(np.arange(100, dtype="uint32"), (100, 1))
-    array[:3] = 2**32 - 1
+@pytest.mark.parametrize(
+    ("kind", "marks"), [("uint32", [2**32 - 1]), ("uint32", [2**32 - 1, 2**32 - 2]), ("float32", [2**32 - 1])]
+)
+def test_the_gaps_of_a_detector_do_not_make_the_others_black(kind: str, marks: list[int]) -> None:
+    array = np.tile(np.arange(100, dtype=kind), (100, 1))
+    array[:3] = np.resize(marks, 100)
     pixels, caption = drawn(array)
     assert (pixels[50, 50], pixels[0, 0], "black is 0, white 99" in caption) == (129, 255, True)
+
+
+def test_a_large_frame_with_a_gap_in_each_block_is_drawn() -> None:
+    array = np.zeros((1280, 32), "uint16")
+    array[::2] = 2**16 - 1
+    assert "from 0 to 65535" in drawn(array)[1]
 
 
 def test_colours_stay_as_they_are() -> None:

@@ -557,8 +557,8 @@ function failure(reason) {
   return [h("p", { class: "problem" }, error), lines.length ? traced(lines.join("\n")) : null];
 }
 
-// An explanation without the error that stands below it.
-const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "") } : reason;
+// An explanation without the errors that stand below it.
+const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "").replace(/ \(also failed: .*/, "") } : reason;
 const debugging = (run, dag, task) => h("p", {}, command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
 
 async function runPanel(run) {
