@@ -145,7 +145,7 @@ def _whole(value: Any, depth: int = 0) -> object:
     with suppress(Exception):
         if isinstance(value, os.PathLike):
             return _whole(os.fsdecode(value))
-        if isinstance(value, Real) and kind is not int and not isinstance(value, Enum):
+        if kind is not int and not isinstance(value, Enum) and isinstance(value, Real):
             return int(value) if isinstance(value, Integral) else float(str(value))  # A float32 keeps its few digits.
         if not depth and (record := _record(value)) and len(record) <= _MAX_WHOLE_ITEMS:
             return {_text(key): HIDDEN if is_secret_name(key) else _whole(each, 1) for key, each in record.items()}

@@ -172,7 +172,7 @@ def warn_of_misreading(downloads: Sequence[dict[str, str]], value: Any) -> None:
 
 
 def _is_misread(value: Any) -> bool:
-    """Of a large list or DataFrame, only the rows that are shown are searched. No cell is named, for it may be a secret."""
+    """Of a long table, only the rows that are shown are searched. No cell is named, for it may be a secret."""
     is_whole = isinstance(value, dict) or size_bytes(value) <= _MAX_OPENED_BYTES
     try:
         return bool(misread_in_csv(value if is_whole else value[:_MAX_ROWS]))
