@@ -88,6 +88,7 @@ def test_store_of_a_later_format_is_fully_readable(make_mesh: MakeMesh, format: 
     assert (completed.result(), sorted(printed(completed))) == ([-1, 1], ["counting", "doubling", "doubling"])
     assert "task 'less[2]' failed: FileNotFoundError" in failed.reason
     assert bool(next(each.label for each in failed.view().tasks if each.name == "less[2]")) == (format >= 4)
+    assert bool(failed.rows("less")[2].input) == (format >= 4)
     (plan,) = client.schedules.all()
     assert (plan.schedule.watch is not None, client.load(failed.id).keep_going) == (format >= 5,) * 2
     pools = [(each.name, each.template.time_s, each.template.words, len(each.jobs)) for each in read_pools(client.mesh)]
@@ -159,3 +160,16 @@ def test_store_of_format_11_is_fully_readable(make_mesh: MakeMesh) -> None:
 
     mesh.write("lamp", "on")
     check_retry(failed.retry(same_code=True))
+
+
+def test_store_of_format_12_is_fully_readable(make_mesh: MakeMesh) -> None:
+    """It has a run of `map_durable`, and a map over a map of records, which lacked the file `lamp`."""
+    mesh = mesh_with(make_mesh, "9fceaa8")
+    client = mesh.client()
+    calls, failed = (client.run(record.run) for record in client.runs())
+    assert [(row.input, row.value) for row in calls.rows()] == [({"x": -1}, 1), ({"x": 2}, 2)]
+
+    mesh.write("lamp", "on")
+    check_retry(again := failed.retry(same_code=True))
+    for run in (failed, again):
+        assert run.rows("less")[2].input.items() >= {"n": 2, "operator": "Ann"}.items()

@@ -52,7 +52,7 @@ def result(
         if not task and not run.state.is_final:
             if client.mesh.is_offline:
                 raise NoMesh(
-                    f"run {run.id} has not ended, and no node is up to go on with it", "start one: meshflow up"
+                    f"no mesh found, so run {run.id} cannot end", "start its nodes: meshflow up"
                 )
             hint(f"waiting for the end of run {run.id}")
         try:
