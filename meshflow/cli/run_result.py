@@ -20,7 +20,7 @@ from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
-from meshflow.session.runs.return_values import final_results, size_bytes, user_data
+from meshflow.session.runs.return_values import final_results, output_for, size_bytes, user_data
 from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
 from meshflow.views.rows import for_people, row_of
@@ -68,7 +68,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         hint(f"note: {path} was not written, because --only has left out tasks")
     if output == "text" and not (is_printed and work_of(view).is_needless):
         _list_files(results, made)
-        if made:
+        if len(made) > 1:
             hint("for the rows with these files, add -O rows.csv")
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1
@@ -77,7 +77,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         if not results:
             raise UsageError(f"{path} was not written, because the workflow has returned nothing")
         try:
-            write_result(value, path)
+            write_result(output_for(run, "", path) or value, path)
         except UsageError:
             if nonempty:
                 _save_to_file(run, user_data(value))

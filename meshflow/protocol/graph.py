@@ -94,7 +94,7 @@ class TaskSpec(NamedTuple):
     is_remover: bool = False
     """Whether it removes the temporary outputs of a parent. It comes `AFTER_SLOT` the steps that read them."""
     makes_only_files: bool = False
-    """With `has_cache`: whether it is a step that adds nothing to its row but the names of its outputs."""
+    """Whether it is a step that adds nothing to its row but the names of its outputs."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -133,6 +133,7 @@ def _reads_only_cpus(code: CodeType) -> bool:
     return True
 
 
+@_weak_cache
 def returns_nothing(function: object) -> bool:
     """Whether its byte code shows that it only returns None."""
     if not isinstance(function, FunctionType):

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.real_mesh import RealMesh
+from meshflow.protocol.records import State
+from tests.system.real_mesh import RealMesh, finish
 
 pytestmark = pytest.mark.system
 
@@ -54,6 +55,33 @@ def test_a_step_behind_a_group_prints_its_files_and_not_the_lists(mesh: RealMesh
     mesh.write("joined.py", script.replace("FOLDER", repr(str(tmp_path))))
     run = mesh.cli("run", "joined.py")
     assert (run.stdout, re.findall("^made (.*)", run.stderr, re.M)) == ("", [f"{tmp_path}/all/x.txt"]), run.stderr
+
+
+def test_the_output_of_a_step_is_written_in_place_of_its_row(mesh: RealMesh, tmp_path: Path) -> None:
+    script = """
+from meshflow import ShellTask, Volume, task, workflow
+
+count = ShellTask("count", "echo $n > $out", outputs={"out": "$n.csv"})
+
+@task(outputs={"log": "fit.csv"})
+def fit(log):
+    open(log, "w").write("steps")
+    return {"centre": 1.5}
+
+@workflow(volume=Volume("lab", FOLDER))
+def outputs():
+    count.map([{"n": 7}])
+    return fit()
+"""
+    run = mesh.write("outputs.py", script.replace("FOLDER", repr(str(tmp_path))))
+    assert mesh.cli("run", str(run), "-O", "fit.csv").returncode == 0
+    assert (mesh.work / "fit.csv").read_text() == "steps"
+    mesh.start("a")
+    mesh.await_ready()
+    assert finish(mesh.submit(run)) is State.COMPLETED
+    for task, name, start in (("count[0]", "a.csv", "7"), ("count", "b.csv", "n,out"), ("fit", "c.csv", "centre")):
+        assert mesh.cli("result", "outputs", task, "-O", name).returncode == 0
+        assert (mesh.work / name).read_text().startswith(start), task
 
 
 def test_partial_run_does_not_replace_the_table_of_all_rows(mesh: RealMesh, tmp_path: Path) -> None:

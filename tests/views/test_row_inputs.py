@@ -75,3 +75,8 @@ def test_a_table_has_a_passed_field_once_and_never_an_input_in_place_of_a_result
 def test_inputs_of_mixed_types_fit_an_array() -> None:
     rows = [Row("f[0]", {"x": each}, "completed", 1.5) for each in ("a", 2**70, [1, 2])]
     assert in_format(rows, "npy")["x"].tolist() == ["a", str(2**70), "[1, 2]"]
+
+
+def test_a_row_without_a_time_has_none_in_an_array() -> None:
+    rows = [Row("f[0]", {}, "completed", {"at": np.datetime64("2026-03-01")}), Row("f[1]", {}, "failed")]
+    assert np.isnat(in_format(rows, "npy")["at"]).tolist() == [False, True]

@@ -245,7 +245,7 @@ def test_exports_and_reports_have_all_rows_with_whole_inputs(mesh: RealMesh, she
 
 
 @pytest.mark.parametrize(
-    ("words", "is_found"), [(f"file={FILE} n=250", True), ("operator=Ann", True), (f"file={FILE} n=251", False)]
+    ("words", "is_found"), [(f"file={FILE} n=250", True), ("operator=Ann n=10.0", True), (f"file={FILE} n=251", False)]
 )
 def test_command_and_page_find_whole_inputs(
     mesh: RealMesh, sheet: RunHandle, address: str, words: str, is_found: bool

@@ -42,7 +42,7 @@ def result(
     """
     from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.results import RunFailed
-    from meshflow.session.runs.return_values import load_result, load_rows, user_data
+    from meshflow.session.runs.return_values import load_result, load_rows, output_for, user_data
     from meshflow.sources.import_guard import redirect_output
 
     name, _, task = reference.partition("/")
@@ -51,9 +51,7 @@ def result(
         run = client.run(name)
         if not task and not run.state.is_final:
             if client.mesh.is_offline:
-                raise NoMesh(
-                    f"no mesh found, so run {run.id} cannot end", "start its nodes: meshflow up"
-                )
+                raise NoMesh(f"no mesh found, so run {run.id} cannot end", "start its nodes: meshflow up")
             hint(f"waiting for the end of run {run.id}")
         try:
             with redirect_output():  # Modules of users may print when they are imported.
@@ -62,6 +60,8 @@ def result(
             if not as_rows:
                 _show_what_is_there(run, task, failure, keys, output_file, output)
             raise
+        if output_file is not None and not as_rows and not keys:
+            value = output_for(run, task, output_file) or value
     if as_rows:
         _show_rows(value, keys, output_file, output)
         return

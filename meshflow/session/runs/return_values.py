@@ -2,7 +2,7 @@
 
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,7 @@ from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.exports import format_of
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
+from meshflow.session.runs.rows import ROW_FORMATS
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
@@ -123,8 +124,35 @@ def user_data(value: Any) -> Any:
 def file_for(value: Any, path: Path) -> FileRef | None:
     """The only file in the data of a step that has the name of `path`, or else its ending."""
     files = find_outputs(value, ALL)[0].values() if isinstance(value, MultiTaskData) else ()
-    named = [each for each in files if PurePosixPath(each.key).name == path.name]
-    found = named or [each for each in files if format_of(each.key) == format_of(path)]
+    return _only_file(files, path, by_ending=True)
+
+
+def output_for(run: RunHandle, task: str, path: Path) -> FileRef | None:
+    """The same among the outputs of the step whose row `load_result` has read. If the row has values of the step's own,
+    and the ending is one for rows, only the name counts."""
+    if run.record.has_parts:
+        return output_for(*_in_flow(run, task, is_open=True), path) if task else None
+    (dag_name, name), view = split_task(task), run.view()
+    found = [
+        (dag, each, dag.spec_of(place))
+        for dag in view.dags.values()
+        for place, each in enumerate(dag.tasks)
+        if each.name == (name or dag.result) and dag_name in (None, dag.name)
+    ]
+    if len(found) != 1:
+        return None
+    [(dag, step, spec)] = found
+    if not spec.has_files or step.instances is not None:
+        return None
+    results = available_results(run.session.ask, view, dag.name, [step.name], fetch=run.session.mesh.fetch)
+    files = [file for each in results.values() for file in outputs_of(load_data(each), step.name)]
+    return _only_file(files, path, by_ending=spec.makes_only_files or format_of(path) not in ROW_FORMATS)
+
+
+def _only_file(files: Collection[FileRef], path: Path, *, by_ending: bool) -> FileRef | None:
+    found = [each for each in files if PurePosixPath(each.key).name == path.name]
+    if by_ending and not found:
+        found = [each for each in files if format_of(each.key) == format_of(path)]
     return found[0] if len(found) == 1 else None
 
 
@@ -171,7 +199,8 @@ def _task_results(
     )
     persisted = {each.name for each in dag.spec.tasks if each.persist} if dag.spec and len(pickles) < len(names) else ()
     specs = Tasks.of(dag.spec.tasks if dag.spec else ())
-    file_steps = {name for name, shape in zip(specs.names, specs.shapes, strict=True) if shape.makes_only_files}
+    shapes = zip(specs.names, specs.shapes, strict=True)
+    file_steps = {name for name, shape in shapes if shape.has_cache and shape.makes_only_files}
     for task in tasks:
         own = [pickles.pop(each.name, None) for each in _instances(dag, task)]
         if any(each is None for each in own):

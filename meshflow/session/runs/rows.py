@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
     from meshflow.views.run import DagView, RunView, TaskView
 
-_FORMATS = ("csv", "tsv", "xlsx", "parquet", "json", "npy", "npz", "pkl", "txt")
+ROW_FORMATS = ("csv", "tsv", "xlsx", "parquet", "json", "npy", "npz", "pkl", "txt")
 
 
 def maps_of(view: "RunView") -> list[tuple["DagView", "TaskView"]]:
@@ -95,8 +95,10 @@ def in_format(rows: Sequence[Row], form: str) -> Any:
         return [row._asdict() for row in rows]
     if form == "txt":
         return for_people(rows)
-    if form not in _FORMATS:
-        raise UsageError(f"the rows of a map are written as .{', .'.join(_FORMATS)}; for one value, name its TASK[N]")
+    if form not in ROW_FORMATS:
+        raise UsageError(
+            f"the rows of a map are written as .{', .'.join(ROW_FORMATS)}; for one value, name its TASK[N]"
+        )
     columns = dict(zip(*flat(rows), strict=True))
     if form not in ("npy", "npz"):
         return columns
@@ -111,14 +113,14 @@ def in_format(rows: Sequence[Row], form: str) -> Any:
 
 
 def _filled(cells: Sequence[Any]) -> Any:
-    """A column as an array. Its gaps are NaN, or zero in a type that has no NaN."""
+    """A column as an array. Its gaps are NaN or NaT, or zero in a type that has neither."""
     numpy = import_module("numpy")
     places = [place for place, cell in enumerate(cells) if cell is not None]
     known = [cells[place] for place in places]
     is_stack = all(type(cell) is numpy.ndarray and not cell.dtype.hasobject for cell in known)
     values = numpy.array(known) if is_stack else as_array(known)
     filled = numpy.zeros((len(cells), *values.shape[1:]), values.dtype)
-    if values.dtype.kind in "fc":
-        filled[:] = numpy.nan
+    if values.dtype.kind in "fcmM":
+        filled[:] = numpy.nan if values.dtype.kind in "fc" else "NaT"
     filled[places] = values
     return filled
