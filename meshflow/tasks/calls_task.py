@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
 from meshflow.core.caller.call_batches import Repeats
+from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError
+from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -74,6 +76,8 @@ class CallsTask(BaseTask):
         delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s)
         repeats = Repeats(self.retries, delay_s, self.backoff) if self._repeats_errors else None
         results, has_errors = flat_results(self._function, self._calls, repeats)
+        if has_errors:
+            task_notes.pending[notes.FAILED_CALLS.note("errors")] = None
         if has_errors and self.cache:
             observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
         return Action.of(results)

@@ -16,9 +16,9 @@ from meshflow.tasks.signatures import (
     action_of,
     bind_call,
     injected_of,
+    passes_rows,
     positional_names,
     reads_only_cpus,
-    returns_nothing,
     signature_of,
     takes,
 )
@@ -111,7 +111,7 @@ class FunctionStep(Step):
 
     @property
     def _passes_rows(self) -> bool:
-        return returns_nothing(self._function)
+        return passes_rows(self._function)
 
     def _check_call(self) -> None:
         self._by_parameter(self._arguments, self._keywords)

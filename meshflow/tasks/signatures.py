@@ -133,7 +133,6 @@ def _reads_only_cpus(code: CodeType) -> bool:
     return True
 
 
-@_weak_cache
 def returns_nothing(function: object) -> bool:
     """Whether its byte code shows that it only returns None."""
     if not isinstance(function, FunctionType):
@@ -145,3 +144,6 @@ def returns_nothing(function: object) -> bool:
         ):
             return False
     return True
+
+
+passes_rows = _weak_cache(returns_nothing)

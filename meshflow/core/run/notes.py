@@ -77,10 +77,11 @@ EDITED = Topic(
     True,
 )
 OLD_VERSIONS = Topic("replaced files take room in ", "meshflow gc --old-files FOLDER removes them", True)
+FAILED_CALLS = Topic("some calls have raised ", "`meshflow result RUN` shows them with their inputs")
 
 _OF_FILES = (DROPPED, CHANGED_INPUTS, LOST_PATHS, UNWRITTEN, EDITED, OLD_VERSIONS)
 _OF_VALUES = (REPEATED, OVERRIDDEN, TWICE, ONE_ARGUMENT, MISSING_VALUE)
-_TOPICS = (PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
+_TOPICS = (FAILED_CALLS, PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, *_OF_FILES)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 _STARTS_BY_STEP = tuple(topic.note("") for topic in _TOPICS if topic.is_by_step)
 

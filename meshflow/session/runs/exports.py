@@ -336,7 +336,7 @@ def image_bytes(value: Any) -> bytes:
         if callable(draw := getattr(value, method, None)) and (found := draw()):
             return image_bytes(found[0] if isinstance(found, tuple) else found)
     if (figure := figure_of(value)) is not None:
-        figure.savefig(file := io.BytesIO(), format="png")
+        figure.savefig(file := io.BytesIO(), format="png", bbox_inches="tight")  # As a notebook does.
         return file.getvalue()
     return b""
 
