@@ -90,6 +90,17 @@ def table_of(value: Any) -> Table | None:
     return None
 
 
+def with_common_index(values: Sequence[Any]) -> Sequence[Any]:
+    """For values that become one table. If the nameless index of one table of pandas is a column, that of each is."""
+
+    def is_nameless(value: Any) -> bool:
+        return library_of(value) == "pandas" and hasattr(value, "iloc") and value.index.names == [None]
+
+    if all(_only_counts(each.index) for each in values if is_nameless(each)):
+        return values
+    return [each.rename_axis("index") if is_nameless(each) else each for each in values]
+
+
 def labels(keys: Iterable[object]) -> list[str]:
     """Different texts for these keys."""
     texts = [key if type(key) is str else _label(key) for key in keys]
@@ -263,7 +274,7 @@ def _of_pandas(value: Any) -> Table:
         names, columns = ["value" if value.name is None else value.name], [value.tolist()]
     else:
         names, columns = list(value.columns), [column.tolist() for _, column in value.items()]
-    if index.names == [None] and (index.empty or (index.dtype.kind == "i" and index.tolist() == [*range(len(index))])):
+    if index.names == [None] and _only_counts(index):
         return Table(labels(names), columns)
     levels = range(index.nlevels)
     unnamed = ["index"] if index.nlevels == 1 else [f"level_{level}" for level in levels]
@@ -271,6 +282,10 @@ def _of_pandas(value: Any) -> Table:
     texts = labels([*names, *own])  # If a level has the name of a column, the column keeps it.
     indices = [index.get_level_values(level).tolist() for level in levels]
     return Table(texts[len(names) :] + texts[: len(names)], indices + columns)
+
+
+def _only_counts(index: Any) -> bool:
+    return bool(index.empty or (index.dtype.kind == "i" and index.tolist() == [*range(len(index))]))
 
 
 def _of_polars(column: Any) -> list[Any]:

@@ -23,7 +23,7 @@ from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_results, output_for, size_bytes, user_data
 from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
-from meshflow.views.rows import for_people, row_of
+from meshflow.views.rows import for_people, rows_of
 from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
@@ -96,9 +96,8 @@ def _with_rows(results: Mapping[str, Any], view: "RunView") -> dict[str, Any]:
     others, tables = dict(results), {}
     for dag, task in maps_of(view):
         start = f"{dag.name}/" if len(view.dags) > 1 else ""
-        instances = [dag.tasks[place] for place in task.instances or ()]
-        if any(start + each.name in others for each in instances):
-            rows = [row_of(each, {})._replace(value=others.pop(start + each.name, None)) for each in instances]
+        if any(start + dag.tasks[place].name in others for place in task.instances or ()):
+            rows = [row._replace(value=others.pop(start + row.task, None)) for row in rows_of(dag, task)]
             tables[start + task.name] = for_people(rows)
     return others | tables
 

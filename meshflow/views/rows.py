@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from meshflow.jsonable import Table, fields_of, jsonable, labels, table_of
+from meshflow.jsonable import Table, fields_of, jsonable, labels, table_of, with_common_index
 from meshflow.protocol.records import State
 from meshflow.protocol.row_inputs import inputs_in_labels, unpack_inputs
 from meshflow.strict_json import dumps
@@ -67,7 +67,7 @@ def flat(rows: Sequence[Row]) -> Table:
     """One table of all rows, for programs: the task, the fields of the input, the state, the fields of the value, and
     the error. A value that is a table has a line for each of its own. A field that the value only passes on is there
     once; an input with the name of another column is `input.NAME`."""
-    lines = [(row, cells) for row in rows for cells in _lines(row.value)]
+    lines = _all_lines(rows)
     keys = dict.fromkeys(key for _, cells in lines for key in cells)
     inputs = {}
     for name in dict.fromkeys(name for row in rows for name in row.input):
@@ -78,13 +78,20 @@ def flat(rows: Sequence[Row]) -> Table:
     return _table(lines, inputs, [*keys], None)
 
 
-def for_people(rows: Sequence[Row]) -> list[dict[str, Any]]:
-    """Such lines with the label as their `input`, and without the column of errors if there are none."""
-    lines = [(row, cells) for row in rows for cells in _lines(row.value)]
+def for_people(rows: Sequence[Row], *, has_room: bool = False) -> list[dict[str, Any]]:
+    """Such lines with one text as their `input`, and without the column of errors if there are none. The text is the
+    label, unless there is room for all of the input, or the labels do not tell the rows apart."""
+    if has_room or len({row.label for row in rows}) < len(rows):
+        rows = [row._replace(label=_whole_label(row.input) or row.label) for row in rows]
+    lines = _all_lines(rows)
     keys = dict.fromkeys(key for _, cells in lines for key in cells)
     names, columns = _table(lines, {"input": [row.label for row, _ in lines]}, [*keys], "")
     shown = names if any(columns[-1]) else names[:-1]
     return [dict(zip(shown, line, strict=False)) for line in zip(*columns, strict=True)]
+
+
+def _whole_label(inputs: Mapping[str, Any]) -> str:
+    return " ".join(f"{name}={each if isinstance(each, str) else dumps(each)}" for name, each in inputs.items())
 
 
 def _table(
@@ -115,6 +122,11 @@ def _of_one_type(cells: list[Any]) -> list[Any]:
     if kinds == {bool}:
         return cells
     return [each if each is None or isinstance(each, str) else dumps(each) for each in cells]
+
+
+def _all_lines(rows: Sequence[Row]) -> list[tuple[Row, Mapping[Any, Any]]]:
+    values = with_common_index([row.value for row in rows])
+    return [(row, cells) for row, value in zip(rows, values, strict=True) for cells in _lines(value)]
 
 
 def _lines(value: Any) -> Iterator[Mapping[Any, Any]]:

@@ -5,11 +5,13 @@ from collections import namedtuple
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from meshflow.protocol.row_inputs import inputs_after, inputs_in_labels, pack_inputs, unpack_inputs
+from meshflow.session.runs.exports import as_table
 from meshflow.session.runs.rows import in_format
-from meshflow.views.rows import Row, flat
+from meshflow.views.rows import Row, flat, for_people
 
 LONG = "/data/beamline/2026/raw/run_00003/detector/frames.h5"
 
@@ -80,3 +82,15 @@ def test_inputs_of_mixed_types_fit_an_array() -> None:
 def test_a_row_without_a_time_has_none_in_an_array() -> None:
     rows = [Row("f[0]", {}, "completed", {"at": np.datetime64("2026-03-01")}), Row("f[1]", {}, "failed")]
     assert np.isnat(in_format(rows, "npy")["at"]).tolist() == [False, True]
+
+
+def test_people_get_the_whole_input_if_there_is_room_or_labels_are_alike() -> None:
+    rows = [Row("f[0]", {"a": "x", "b": [n]}, "completed", label="a=x …") for n in (1, 2)]
+    assert [each["input"] for each in for_people(rows)] == ["a=x b=[1]", "a=x b=[2]"]
+    assert [for_people(rows[:1], has_room=each)[0]["input"] for each in (False, True)] == ["a=x …", "a=x b=[1]"]
+
+
+def test_if_one_table_has_its_index_written_all_have() -> None:
+    frames = [pd.DataFrame({"v": [5, 6]}, index=index) for index in ([0, 1], [10, 20])]
+    for names, columns in (as_table(frames), flat([Row("f[0]", {}, "completed", each) for each in frames])):
+        assert (columns[names.index("index")], names.index("index") < names.index("v")) == ([0, 1, 10, 20], True)

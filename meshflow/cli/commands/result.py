@@ -131,7 +131,8 @@ def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output
     elif output == "json":
         print_json(rows_document(rows))
     elif rows:
-        _print(for_people([row._replace(value="<missing>", error="") if is_unread(row) else row for row in rows]))
+        shown = [row._replace(value="<missing>", error="") if is_unread(row) else row for row in rows]
+        _print(for_people(shown, has_room=not sys.stdout.isatty()))
     if output == "text":
         failed = [f"{row.task} {row.label}".strip() for row in rows if row.state == "failed"]
         hint(tally(rows) + (f"; failed: {list_names(failed, _MAX_NAMED)}" if failed else ""))

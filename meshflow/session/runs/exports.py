@@ -23,7 +23,7 @@ from types import NoneType
 from typing import Any, BinaryIO
 
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, table_of
+from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, table_of, with_common_index
 from meshflow.session.runs.spreadsheets import find_misread, write_workbook
 from meshflow.strict_json import dumps
 from meshflow.volumes.file_ref import FileRef
@@ -121,9 +121,8 @@ def as_table(value: Any) -> Table:
     if hasattr(value, "tocoo"):
         raise ValueError("it is sparse")
     if isinstance(value, list | tuple) and value and all(map(_is_frame, value)):  # As a mapped task returns.
-        return _table_from_rows(
-            [_with_key("item", place, row) for place, each in enumerate(value) for row in jsonable(each)]
-        )
+        frames = enumerate(with_common_index(value))
+        return _table_from_rows([_with_key("item", place, row) for place, each in frames for row in jsonable(each)])
     if isinstance(value, Mapping) and any(map(_is_frame, value.values())):
         raise ValueError("it has tables inside")
     if isinstance(value, list | tuple) and not hasattr(value, "_asdict"):

@@ -94,7 +94,7 @@ def in_format(rows: Sequence[Row], form: str) -> Any:
     if form in ("json", "pkl"):
         return [row._asdict() for row in rows]
     if form == "txt":
-        return for_people(rows)
+        return for_people(rows, has_room=True)
     if form not in ROW_FORMATS:
         raise UsageError(
             f"the rows of a map are written as .{', .'.join(ROW_FORMATS)}; for one value, name its TASK[N]"
