@@ -1,7 +1,7 @@
 """The result of `meshflow run`, whose store is removed at the end of the command.
 
-Invariant: a result is printed whole, or it is written to a file. Only rows of steps that the cache keeps are left
-out: if nothing ran, or if they repeat the lists of groups.
+Invariant: a result is printed whole, or it is written to a file. A cached step that makes only files is shown by these,
+because its rows can be had again without work.
 """
 
 import os
@@ -20,10 +20,10 @@ from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
-from meshflow.session.runs.return_values import final_results, size_bytes, user_data
+from meshflow.session.runs.return_values import final_results, output_for, size_bytes, user_data
 from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
-from meshflow.views.rows import for_people, row_of
+from meshflow.views.rows import for_people, rows_of
 from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
@@ -68,7 +68,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         hint(f"note: {path} was not written, because --only has left out tasks")
     if output == "text" and not (is_printed and work_of(view).is_needless):
         _list_files(results, made)
-        if made:
+        if len(made) > 1:
             hint("for the rows with these files, add -O rows.csv")
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1
@@ -77,7 +77,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         if not results:
             raise UsageError(f"{path} was not written, because the workflow has returned nothing")
         try:
-            write_result(value, path)
+            write_result(output_for(run, "", path) or value, path)
         except UsageError:
             if nonempty:
                 _save_to_file(run, user_data(value))
@@ -96,9 +96,8 @@ def _with_rows(results: Mapping[str, Any], view: "RunView") -> dict[str, Any]:
     others, tables = dict(results), {}
     for dag, task in maps_of(view):
         start = f"{dag.name}/" if len(view.dags) > 1 else ""
-        instances = [dag.tasks[place] for place in task.instances or ()]
-        if any(start + each.name in others for each in instances):
-            rows = [row_of(each, others.pop(start + each.name, None)) for each in instances]
+        if any(start + dag.tasks[place].name in others for place in task.instances or ()):
+            rows = [row._replace(value=others.pop(start + row.task, None)) for row in rows_of(dag, task)]
             tables[start + task.name] = for_people(rows)
     return others | tables
 

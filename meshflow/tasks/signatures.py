@@ -144,3 +144,6 @@ def returns_nothing(function: object) -> bool:
         ):
             return False
     return True
+
+
+passes_rows = _weak_cache(returns_nothing)

@@ -43,6 +43,7 @@ from meshflow.protocol.records import (
     Noted,
     PackEnded,
     PackStarted,
+    RowInputs,
     RunEnded,
     RunRecord,
     SingleEntry,
@@ -171,6 +172,8 @@ class DagView(Struct, frozen=False):
     """Those of its tasks so far (`core/run/notes.py`)."""
     misfits: list[str] = field(default_factory=list)
     """What its owners have noted about the packages of nodes."""
+    inputs: dict[str, RowInputs | None] = field(default_factory=dict)
+    """Those of the rows of each mapped task."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -209,12 +212,12 @@ class DagView(Struct, frozen=False):
         nodes = sorted({each.node for each in own} - {""})
         state = state_of([*map(State, states)], all_started=all_started(own))
         has_ended, fresh = all(State(each).is_final for each in states), [each for each in own if not each.is_reused]
-        timed = fresh or own
+        timed, is_plain = fresh or own, len(states) == 1 and state is not State.FAILED
         return replace(
             task,
             state=state,
             node=",".join(nodes[:_MAX_NODES]) + ",…" * (len(nodes) > _MAX_NODES) or task.node,
-            reason=task.reason if len(states) == 1 else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
+            reason=task.reason if is_plain else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
             started_at=min(filter(None, [each.first_started_at or each.started_at for each in timed]), default=None),
             ended_at=max(filter(None, [each.ended_at for each in timed]), default=None) if has_ended else None,
             is_reused=not fresh,
@@ -604,6 +607,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     if entry.rows is not None:
         first, count = len(dag.tasks), len(entry.rows)
         task.instances, task.links = range(first, first + count), entry.links
+        dag.inputs[task.name] = entry.inputs
         if entry.links is None and entry.follows:
             task.links = dict.fromkeys(dag.spec_of(entry.task).follows)
         dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]

@@ -101,7 +101,7 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     return [text_part(text, name)]
 
 
-def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Links]) -> list[Part]:
+def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Links | None]) -> list[Part]:
     """The table of some of the `total` rows of a map. The pictures and tables in their values follow it."""
     lines, parts, left_out = [], list[Part](), 0
     for row in rows:
@@ -115,7 +115,7 @@ def parts_of_rows(rows: Sequence[Row], total: int, links_of: Callable[[Row], Lin
         lines.append(row._replace(value=small))
         for at, (value, key) in large.items():
             if len(parts) < _MAX_ROW_PARTS:
-                parts += parts_of(value, f"{row.task} {row.input}".strip() + key, links_of(row), at)
+                parts += parts_of(value, f"{row.task} {row.label}".strip() + key, links_of(row), at)
             else:
                 left_out += 1
     cells = for_people(lines)
@@ -172,9 +172,10 @@ def warn_of_misreading(downloads: Sequence[dict[str, str]], value: Any) -> None:
 
 
 def _is_misread(value: Any) -> bool:
-    """Of a large table, only the rows that are shown are searched. No cell is named, for it may be a secret."""
+    """Of a long table, only the rows that are shown are searched. No cell is named, for it may be a secret."""
+    is_whole = isinstance(value, dict) or size_bytes(value) <= _MAX_OPENED_BYTES
     try:
-        return bool(misread_in_csv(value if size_bytes(value) <= _MAX_OPENED_BYTES else value[:_MAX_ROWS]))
+        return bool(misread_in_csv(value if is_whole else value[:_MAX_ROWS]))
     except Exception:  # The download says why it is no table.
         return False
 

@@ -388,7 +388,7 @@ const views = {
   },
 
   results: run => whenRead(madeBy(run), made => [
-    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
+    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, each.are_calls ? "Calls" : link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
     made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
 
   files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
@@ -557,8 +557,8 @@ function failure(reason) {
   return [h("p", { class: "problem" }, error), lines.length ? traced(lines.join("\n")) : null];
 }
 
-// An explanation without the error that stands below it.
-const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "") } : reason;
+// An explanation without the errors that stand below it.
+const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "").replace(/ \(also failed: .*/, "") } : reason;
 const debugging = (run, dag, task) => h("p", {}, command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
 
 async function runPanel(run) {
