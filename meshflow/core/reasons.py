@@ -576,8 +576,11 @@ def all_started(tasks: Sequence[Task]) -> bool:
 
 
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
-    """The same for a whole run, each with the name of its dag run."""
-    return [(name, task) for name, dag in dags.items() for task in failed_tasks(dag.tasks)][:_MAX_NAMED]
+    """The same for a whole run, each with the name of its dag run. The dag run that has failed first comes first: the
+    one that waits for it only fails because of it."""
+    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks))]
+    found.sort(key=lambda each: min(task.ended_at or 0.0 for task in each[1]))
+    return [(name, task) for name, tasks in found for task in tasks][:_MAX_NAMED]
 
 
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:

@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 from datetime import datetime
+from types import SimpleNamespace
 
 import pytest
 
-from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, of_run, of_task, of_tasks, sentences
+from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, failures, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.views.run import DagView, RunView, TaskView
@@ -169,3 +170,11 @@ def test_a_run_that_was_asked_to_end_or_has_a_failed_task_is_stopping() -> None:
     assert codes(of_run(run, [IDLE], NOW)) == ("stopping", ["running"])
     run.dags["e:1"] = replace(part, name="e:1", stopping=None)
     assert codes(of_run(run, [IDLE], NOW)) == ("running", ["stopping", "running"])
+
+
+def test_failure_of_a_sub_dag_comes_before_that_of_the_task_that_waits_for_it() -> None:
+    dags = {
+        name: SimpleNamespace(tasks=[waiting(state=State.FAILED, ended_at=at)])
+        for name, at in (("main:1", 902.0), ("sub:2", 901.0))
+    }
+    assert [name for name, _ in failures(dags)] == ["sub:2", "main:1"]
