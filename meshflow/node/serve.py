@@ -216,9 +216,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     store_id, stored = await contact_store(locator.open_early, options.store_url)
     drop_early_child()
     local = [entry.address for entry in folder.peers()]
-    # Names are resolved once, here. ZeroMQ would do it in the thread that serves every connection.
-    seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored, *locator.seeds)]
-    _warn_of_loopback(bind, [*options.join, *local])
+    seeds = _seeds(bind, [*options.join, *local], [*stored, *locator.seeds])
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
@@ -281,13 +279,17 @@ def _bind_address(options: NodeOptions) -> Address:
     return bind if bind.port else replace(bind, port=options.former_port)
 
 
-def _warn_of_loopback(bind: Address, peers: Sequence[str]) -> None:
-    outer = [peer for peer in peers if not resolve(parse_address(peer)).is_loopback]
+def _seeds(bind: Address, current: Sequence[str], remembered: Sequence[str]) -> list[str]:
+    """The addresses at which to join. Names are resolved once, here. ZeroMQ would do it in the thread that serves every
+    connection."""
+    seeds = [resolve(parse_address(seed)) for seed in (*current, *remembered)]
+    outer = [seed for seed in seeds[: len(current)] if not seed.is_loopback]
     if outer and resolve(bind).is_loopback:
         log_problem(
             f"this node listens only on loopback, but joins a mesh at {outer[0]}; nodes of other hosts cannot reach it "
             "unless you start it with --bind and an address of this host"
         )
+    return [str(seed) for seed in seeds]
 
 
 def _refuse_outdated(seeds: Sequence[str], mesh: str, ring: KeyRing, limits: TransportSettings) -> None:

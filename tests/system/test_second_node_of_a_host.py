@@ -19,7 +19,8 @@ def test_node_on_loopback_says_that_other_hosts_cannot_reach_it(lab) -> None:
             nodes.append(node := host.start(*command, "node", "--slots", "1", *options, stderr=subprocess.PIPE))
             logs.append(b"")
             while b"ready" not in logs[-1]:
-                assert (line := node.stderr.readline()), logs
+                line = node.stderr.readline()
+                assert line, logs
                 logs[-1] += line
     finally:
         for node in nodes:

@@ -91,7 +91,7 @@ def find_call(run: RunHandle, name: str | None) -> tuple[str | None, int | None]
     if not has_calls(view):
         return name, None
     if name is None and not failures(view.dags):
-        name = next((row.input for row in run.rows() if row.state == State.FAILED.value), None)
+        name = next((str(number) for number, row in enumerate(run.rows()) if row.state == State.FAILED.value), None)
     number = (name or "").removeprefix("call=")
     for task in view.tasks:
         if number.isdecimal() and int(number) in calls_of(task.name):
