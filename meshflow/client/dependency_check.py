@@ -2,11 +2,11 @@
 
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, View, current_state, differences, own_view, trusted
+from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, View, current_state, differences, trusted
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.fingerprints.digest import digest_of
@@ -17,11 +17,12 @@ from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
 from meshflow.protocol.requests import RemoveRun
+from meshflow.session.connection.inspection import ask_hosts, is_open
 from meshflow.tasks.calls_task import calls_dag
 from meshflow.tasks.mapping import row_identity
 from meshflow.views.references import WaitTimeout
 from meshflow.volumes.output_files import entries_of
-from meshflow.volumes.recorded_files import Volumes
+from meshflow.volumes.recorded_files import differences_on_host
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -59,12 +60,15 @@ class Inspector:
 
     def differences(self, records: Sequence[Record]) -> dict[Dependency, str]:
         """The dependencies that have changed, each with its current state."""
-        is_for_nodes: dict[Dependency, bool] = {}
         host = None if self._client.connections.first._is_over_ssh else os.uname().nodename
+        local: dict[Dependency, None] = {}
+        remote: list[tuple[str, Dependency]] = []
         for record in records:
             for each in record.dependencies:
-                if each not in is_for_nodes:
-                    is_for_nodes[each] = _is_for_nodes(each, is_remote=record.host != host)
+                if _is_for_nodes(each, is_remote=record.host != host):
+                    remote.append((record.host, each))
+                else:
+                    local[each] = None
         view = View(
             files=self._file_state,
             runs=lambda each: self._subrun_stale_reason(each.name),
@@ -77,28 +81,40 @@ class Inspector:
             stream=trusted,
             folder=trusted,
         )
-        local = [each for each, is_remote in is_for_nodes.items() if not is_remote]
         modules = [each for each in local if each.kind is Kind.MODULE]
         found = differences([each for each in local if each.kind is not Kind.MODULE], view)
         with self._import_context() if modules else nullcontext():
             found |= differences(modules, view)
-        remote = [each for each, is_remote in is_for_nodes.items() if is_remote]
-        on_node = _ask_node(self._client, differences_of_files, remote, _WAIT_S)
-        return found | (dict.fromkeys(remote, _UNSEEN) if on_node is None else on_node)
+        return found | self._ask_nodes(remote, differences_of_files, _WAIT_S, _UNSEEN)
+
+    def _ask_nodes(
+        self, used: Iterable[tuple[str, Dependency]], look: _Look, wait_s: float, unseen: str | None = None
+    ) -> dict[Dependency, str]:
+        """The changes among what was used on each host. What no inspector can tell is left to `look` in a task, which
+        older nodes run too. If that gets no slot, the state is `unseen`."""
+        by_host: dict[str, list[Dependency]] = {}
+        for host, each in dict.fromkeys(used):
+            by_host.setdefault(host, []).append(each)
+        answers = ask_hosts(self._client.connections.current(), by_host)
+        rest = [*{each: None for of_host in by_host.values() for each in of_host if is_open(each, answers)}]
+        in_task = _ask_in_task(self._client, look, rest, wait_s)
+        for each in rest:
+            answers[each] = answers.get(each, unseen) if in_task is None else in_task.get(each)
+        return {each: state for each, state in answers.items() if state is not None}
 
     def _file_state(self, file: Dependency) -> str:
         if self._code is None and not file.name.startswith("/"):
             return trusted(file)
         return current_state(file, self._code or CodeVersion())
 
-    def other_versions(self, used: Sequence[Dependency]) -> dict[Dependency, str]:
-        """As `Versions.differences`. A task may run with the packages of this process, so a node is asked only for
-        others, and for programs."""
+    def other_versions(self, used: Sequence[tuple[str, Dependency]]) -> dict[Dependency, str]:
+        """As `Versions.differences`, for what was used on each host. A task may run with the packages of this process,
+        so nodes are asked only for others, and for programs."""
         if self._client.connections.first._is_over_ssh:
-            return _ask_node(self._client, other_versions_here, [*used], _VERSIONS_WAIT_S) or {}
+            return self._ask_nodes(used, other_versions_here, _VERSIONS_WAIT_S)
         versions = Versions()
-        doubtful = [each for each in used if each.detail or versions.of([each.name]) != [each]]
-        on_node = _ask_node(self._client, other_versions_here, doubtful, _VERSIONS_WAIT_S) or {}
+        doubtful = [(host, each) for host, each in used if each.detail or versions.of([each.name]) != [each]]
+        on_node = self._ask_nodes(doubtful, other_versions_here, _VERSIONS_WAIT_S)
         return on_node | versions.differences(each for each in on_node if not each.detail)
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[str]:
@@ -107,7 +123,7 @@ class Inspector:
             return [_row_digest(*each) for each in rows]
 
 
-def _ask_node(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
+def _ask_in_task(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
     """Nodes have access to the volumes, and have the programs. If no node has time, this process looks. None: it is a
     client over ssh, which has other files."""
     if not wanted:
@@ -157,9 +173,8 @@ def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
 
 
 def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
-    """As `Inspector.differences`, for files outside the snapshot."""
-    look = Volumes().state_of
-    return differences(wanted, own_view(CodeVersion())._replace(inputs=look, saved=look))
+    """As `Inspector.differences`, for files outside the snapshot. Older nodes know it by this name."""
+    return differences_on_host(wanted)
 
 
 def _row_digest(row: bytes, result: bytes | None) -> str:

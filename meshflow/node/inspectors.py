@@ -1,4 +1,4 @@
-"""The processes that check the host of a node for `meshflow doctor` (`protocol/inspection.py`), one for each client.
+"""The processes that check the host of a node for `doctor` and `retry` (`protocol/inspection.py`), one for each client.
 
 Invariants:
 1. The node never waits for them, and they take no slot. So they work while it is busy, or a disk hangs.

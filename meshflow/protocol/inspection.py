@@ -3,11 +3,17 @@
 The inspector reads a line of JSON for each request, and writes one for its answer. First it describes its host, and
 leaves a *mark* in each folder. When all inspectors have done so, it tries to reach the others, and looks for their
 marks. At the end of its input it removes its own. A node passes these lines on without reading them.
+
+A retry sends only `AskChanges`, as often as it needs.
 """
 
 from enum import Enum
 
+from meshflow.protocol.dependencies import Dependency
 from meshflow.protocol.structs import Struct, field
+
+CHANGES_SIGN = b"?"
+"""It precedes the JSON of `AskChanges`."""
 
 
 class AskFacts(Struct):
@@ -143,3 +149,15 @@ class Contacts(Struct):
     """The wall clock of its host."""
     chosen: dict[str, str] = field(default_factory=dict)
     """`{id: address}`: at which of their addresses it has tried the targets that have several."""
+
+
+class AskChanges(Struct):
+    """Look at these files, variables, packages and programs as a task would. Answered by Changes."""
+
+    used: tuple[Dependency, ...]
+
+
+class Changes(Struct):
+    """For each of them its state, or for a version both for people. None: it is as it was recorded."""
+
+    states: tuple[str | None, ...]

@@ -1,8 +1,11 @@
 """Files on volumes as dependencies of tasks (`protocol/dependencies.py`)."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
+from typing import Any
 
+from meshflow.dependencies.check import differences, own_view
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import WorkflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
@@ -13,12 +16,14 @@ from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.volume import Volume
 
+_Load = Callable[[bytes], Any]
+
 
 class Volumes:
     """The volumes that dependencies name. Each is opened once."""
 
-    def __init__(self) -> None:
-        self._storage = cache(lambda detail: Storage(_volume(detail)))
+    def __init__(self, load: _Load = pickler.loads) -> None:
+        self._storage = cache(lambda detail: Storage(_volume(detail, load)))
 
     def state_of(self, dependency: Dependency) -> str:
         """The current state of a file or folder. If it is unknown, a question mark and the reason."""
@@ -47,6 +52,12 @@ def restore(saved: Iterable[Dependency]) -> bool:
     return all(map(Volumes().restore, saved))
 
 
-def _volume(detail: str) -> Volume:
-    name, url, options = pickler.loads(bytes.fromhex(detail))
+def differences_on_host(wanted: Iterable[Dependency], load: _Load = pickler.loads) -> dict[Dependency, str]:
+    """Those of these variables and files outside the snapshot that have changed here, each with its state."""
+    look = Volumes(load).state_of
+    return differences(wanted, own_view(CodeVersion())._replace(inputs=look, saved=look))
+
+
+def _volume(detail: str, load: _Load = pickler.loads) -> Volume:
+    name, url, options = load(bytes.fromhex(detail))
     return Volume(name, url, dict(options))

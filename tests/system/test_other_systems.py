@@ -124,6 +124,8 @@ import meshflow
 from meshflow.client import dependency_check
 
 dependency_check._WAIT_S = dependency_check._VERSIONS_WAIT_S = 0.5
+if "without-inspectors" in sys.argv:
+    dependency_check.ask_hosts = lambda *_: {}
 with meshflow.Client(connect="ssh://login") as client:
     print(client.plan_retry(sys.argv[1]))
 """
@@ -235,7 +237,7 @@ def test_a_program_submits_retries_and_gets_a_large_result(laptop: Laptop) -> No
 
 
 @on("darwin")
-def test_ctrl_c_leaves_the_run_and_a_busy_mesh_gets_no_trust(laptop: Laptop, hosts: dict[str, Host]) -> None:
+def test_ctrl_c_leaves_the_run_and_a_busy_mesh_looks_at_files(laptop: Laptop, hosts: dict[str, Host]) -> None:
     folder = _survey(laptop, hosts["lab1"])
     laptop.write("busy.py", BUSY)
     survey = json.loads(laptop.run("meshflow runs -o json")[0])["items"][0]["id"]
@@ -246,8 +248,10 @@ def test_ctrl_c_leaves_the_run_and_a_busy_mesh_gets_no_trust(laptop: Laptop, hos
         assert "the run continues" in follower.communicate(timeout=PATIENCE_S)[1]
     laptop.write("../plan.py", PLAN)
     try:
-        assert (
-            f"{folder}/note.txt cannot be looked at: no node with a free slot" in laptop.run(f"../plan.py {survey}")[0]
-        )
+        assert "nothing to retry" in laptop.run(f"../plan.py {survey}", 1)[1]
+        hosts["lab1"].run(f"echo other > {folder}/note.txt")
+        assert f"{folder}/note.txt has changed" in laptop.run(f"../plan.py {survey}")[0]
+        without = laptop.run(f"../plan.py {survey} without-inspectors")[0]
+        assert f"{folder}/note.txt cannot be looked at: no node with a free slot" in without
     finally:
         laptop.run("meshflow cancel busy")

@@ -129,8 +129,9 @@ class Inspector(Protocol):
     def differences(self, records: Sequence[Record]) -> Differences:
         """The dependencies among these that have changed."""
 
-    def other_versions(self, used: Sequence[Dependency]) -> Differences:
-        """Those of these packages and programs of which other versions would run now, each with both for people."""
+    def other_versions(self, used: Sequence[tuple[str, Dependency]]) -> Differences:
+        """Those of the packages and programs, each after the host that has used it, of which other versions would run
+        now, each with both for people."""
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> Sequence[str]:
         """The digest of each pickled row, given the result of the instance that it follows; empty if it has none."""
@@ -262,8 +263,8 @@ class Retry:
         return plan
 
     def _other_versions(self) -> Differences:
-        recorded = (one for each in self._ledger.attempts for one in each.record.dependencies)
-        used = [*dict.fromkeys(one for one in recorded if one.kind is Kind.PACKAGE)]
+        recorded = ((each.record.host, one) for each in self._ledger.attempts for one in each.record.dependencies)
+        used = [*dict.fromkeys((host, one) for host, one in recorded if one.kind is Kind.PACKAGE)]
         return self._inspector.other_versions(used) if used and self._inspector is not None else {}
 
     def steps(self) -> Steps[RunRecord]:

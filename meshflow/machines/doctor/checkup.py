@@ -45,6 +45,7 @@ from meshflow.protocol.replicas import ReplicaState
 from meshflow.protocol.requests import GetBlob, ListRuns, ReadLog, Request
 from meshflow.protocol.structs import Struct, from_line, to_line
 from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.inspection import ask
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
 from meshflow.system import pinned_code
 from meshflow.system.time_limit import results_within
@@ -397,7 +398,7 @@ class _NodeLink:
     def exchange(self, line: str) -> str:
         timeout_s = inspector.FACTS_S + _START_S if line else _END_S
         with self._lock:
-            answer = ports.ask(self._link, lambda number: AskInspection(number, line.encode()), timeout_s)
+            answer = ask(self._link, lambda number: AskInspection(number, line.encode()), timeout_s)
         if not isinstance(answer, Inspected) or answer.problem:
             raise PeerError(answer.problem if isinstance(answer, Inspected) else "the node does not answer")
         return answer.line.decode()

@@ -21,6 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError
 from meshflow.ids import new_node_id
 from meshflow.machines.doctor import ports
@@ -28,10 +29,15 @@ from meshflow.network.address import Address, advertised_address, is_own, parse_
 from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import find_key, runtime_folder, state_path
 from meshflow.node.inspectors import PREFIX
+from meshflow.pickling.pickler import load_restricted
+from meshflow.processes.supervisor.launcher import task_environment
 from meshflow.protocol.inspection import (
+    CHANGES_SIGN,
+    AskChanges,
     AskContacts,
     AskFacts,
     Cause,
+    Changes,
     Contacts,
     Disk,
     Facts,
@@ -48,6 +54,7 @@ from meshflow.system import host_resources, out_of_memory
 from meshflow.system.file_systems import is_in_memory, network_file_system
 from meshflow.system.time_limit import results_within
 from meshflow.version import __version__
+from meshflow.volumes.recorded_files import differences_on_host
 
 _DISK_S = 5.0
 _DRIVER_S = 20.0
@@ -72,6 +79,9 @@ def main() -> None:
     signal.alarm(_LIFETIME_S)
     inspector = Inspector()
     try:
+        if sys.stdin.buffer.peek(1).startswith(CHANGES_SIGN):  # type: ignore[attr-defined]
+            for line in sys.stdin.buffer:
+                _tell(_changes(from_line(line.removeprefix(CHANGES_SIGN), AskChanges)))
         _serve(AskFacts, inspector.facts)
         _serve(AskContacts, inspector.contacts)
         sys.stdin.buffer.read()
@@ -82,7 +92,11 @@ def main() -> None:
 
 def _serve(kind: type, answer: Callable[[Any], Facts | Contacts]) -> None:
     if line := sys.stdin.buffer.readline():
-        print(PREFIX.decode() + to_line(answer(from_line(line, kind))), flush=True)
+        _tell(answer(from_line(line, kind)))
+
+
+def _tell(answer: Facts | Contacts | Changes) -> None:
+    print(PREFIX.decode() + to_line(answer), flush=True)
 
 
 class Inspector:
@@ -175,6 +189,12 @@ def software(modules: tuple[str, ...] = ()) -> Software:
             packages.setdefault(each.name.replace("_", "-"), versions[0])
     missing = [name for name in modules if name.isidentifier() and name not in sys.modules and not find_spec(name)]
     return Software(__version__, "{}.{}".format(*sys.version_info), sys.executable, packages, tuple(missing))
+
+
+def _changes(ask: AskChanges) -> Changes:
+    os.environ.update(task_environment())
+    found = differences_on_host(ask.used, load_restricted) | Versions().differences(ask.used)
+    return Changes(tuple(map(found.get, ask.used)))
 
 
 def _is_own(address: str) -> bool:

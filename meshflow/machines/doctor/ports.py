@@ -1,8 +1,6 @@
 """Tries the ports of a target, as a node would use them."""
 
 import socket
-import time
-from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 
@@ -16,8 +14,8 @@ from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.inspection import Cause, Failure, Port, Target
 from meshflow.protocol.inspection_messages import TEST_VALUE
 from meshflow.protocol.member import Endpoints
-from meshflow.protocol.messages import Message
 from meshflow.protocol.structs import replace
+from meshflow.session.connection.inspection import ask
 from meshflow.session.connection.mesh import Dial, Link
 from meshflow.system.memory_file import write_memory_file
 from meshflow.system.time_limit import results_within
@@ -33,20 +31,6 @@ LIMIT_S = 2 * (CONNECT_S + ANSWER_S)
 
 CHOICE_S = 2 * CONNECT_S + 2
 """The same for `choose_address`."""
-
-
-def ask(link: Link, message: Callable[[int], Message], timeout_s: float) -> Message | None:
-    """The answer to `message(number)`; None: there is none in time.
-
-    Raises:
-        Unreachable, PeerError: the link is of no use.
-    """
-    number, until = time.monotonic_ns(), time.monotonic() + timeout_s
-    link.send(message(number))
-    while (answer := link.receive(max(0.0, until - time.monotonic()))) is not None:
-        if getattr(answer, "number", None) == number:
-            return answer
-    return None
 
 
 def try_port(target: Target, port: Port = Port.NODE) -> Failure | None:
