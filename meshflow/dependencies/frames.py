@@ -14,8 +14,9 @@ _OBSERVER = f"{os.path.dirname(__file__)}/observer.py"
 _UNOBSERVED = (
     *LOADING_PARTS,
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
+    *("meshflow.network.", "meshflow.session.runs.session"),
 )
-"""These modules note their dependencies themselves, or have none."""
+"""These modules note their dependencies themselves, or have none: no result depends on how a client finds its mesh."""
 _USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "_call", "__call__"))
 """Except in these functions, which run code of the user."""
 _IMPORT_MACHINERY = ("importlib._bootstrap", "importlib.metadata", "importlib_metadata", "zipimport", "linecache")
@@ -78,6 +79,8 @@ def is_observed(frame: FrameType | None) -> bool:
         module = module_of(each)
         if module.startswith(_IMPORT_MACHINERY) or (module.startswith(_UNOBSERVED) and not _calls_user_code(each)):
             return False
+        if module.startswith("meshflow.config."):  # It reads for its caller.
+            continue
         if module.startswith("meshflow.") or not is_library(each) or each.f_code.co_name == "<module>":
             break
     return True

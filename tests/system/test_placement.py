@@ -102,6 +102,19 @@ def test_tasks_that_do_not_depend_on_the_folder_say_nothing(calm: RealMesh, proj
     assert NOTE not in said
 
 
+@pytest.mark.parametrize("has_settings", [False, True])
+def test_the_files_of_a_client_are_not_those_of_its_task(mesh: RealMesh, tmp_path: Path, has_settings: bool) -> None:
+    mesh.start("one")
+    mesh.await_ready("one")
+    if has_settings:
+        mesh.write("meshflow.yml", "mesh: {timeout_s: 20}")
+    (project := tmp_path / "project").mkdir()
+    script = of_function("from meshflow.flows import save_result; save_result('a', inputs={}, outputs={'v': x})")
+    said = submit(mesh, project, script, "--wait")[1]
+    assert "flow completed" in said
+    assert NOTE not in said
+
+
 @pytest.mark.parametrize(
     "script",
     [of_function("open('only.txt')"), of_command("cat only.txt"), of_command("cat nowhere.txt")],
