@@ -123,7 +123,9 @@ class Inspector:
             return [_row_digest(*each) for each in rows]
 
 
-def _ask_in_task(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
+def _ask_in_task(
+    client: "Client", look: _Look, wanted: list[Dependency], wait_s: float
+) -> dict[Dependency, str] | None:
     """Nodes have access to the volumes, and have the programs. If no node has time, this process looks. None: it is a
     client over ssh, which has other files."""
     if not wanted:

@@ -22,7 +22,7 @@ from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, dependency_
 from meshflow.dependencies.recording import Recording
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind
+from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
@@ -293,7 +293,8 @@ def _absolute(recording: Recording, path: object) -> str:
     if not dependency_name(absolute):
         return ""
     if not text.startswith("/"):  # Each import of matplotlib looks for its file.
-        recording.events += _current_folder(POSSIBLE if text == "matplotlibrc" else "")
+        is_incidental = text == "matplotlibrc" and states.status_of(absolute) is None
+        recording.events += _current_folder(INCIDENTAL if is_incidental else "")
     return absolute
 
 

@@ -27,6 +27,8 @@ ABSENT, FILE, FOLDER = "", "file", "folder"
 POSSIBLE = "possible"
 """The `detail` of a module that another Python, which the attempt has started, may have imported. And of the
 current folder, if the attempt has only asked for its name."""
+INCIDENTAL = "incidental"
+"""The `detail` of the current folder, if only a library has looked there in vain for its settings."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
 

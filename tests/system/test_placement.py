@@ -93,8 +93,9 @@ def test_other_uses_of_the_folder_are_noted(calm: RealMesh, project: Path, scrip
         f"import os; os.chdir('NODE')\n{SCALED}",
         of_command("cat NODE/gain.txt; echo gain.txt"),
         of_command("cat gain.txt", "cwd='NODE'"),
+        of_function("return os.path.exists('matplotlibrc'), open('NODE/gain.txt').read()"),
     ],
-    ids=["absolute", "temporary", "script", "command", "cwd"],
+    ids=["absolute", "temporary", "script", "command", "cwd", "matplotlib"],
 )
 def test_tasks_that_do_not_depend_on_the_folder_say_nothing(calm: RealMesh, project: Path, script: str) -> None:
     said = submit(calm, project, script, "--wait")[1]

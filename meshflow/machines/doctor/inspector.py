@@ -79,7 +79,7 @@ def main() -> None:
     signal.alarm(_LIFETIME_S)
     inspector = Inspector()
     try:
-        if sys.stdin.buffer.peek(1).startswith(CHANGES_SIGN):  # type: ignore[attr-defined]
+        if sys.stdin.buffer.peek(1).startswith(CHANGES_SIGN):  # type: ignore[union-attr]
             for line in sys.stdin.buffer:
                 _tell(_changes(from_line(line.removeprefix(CHANGES_SIGN), AskChanges)))
         _serve(AskFacts, inspector.facts)

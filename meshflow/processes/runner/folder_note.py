@@ -18,7 +18,7 @@ from meshflow.ids import RunId
 from meshflow.packing.calls import remote_folder_of
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol import wire
-from meshflow.protocol.dependencies import POSSIBLE, Kind, decode, may_have
+from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, GetBlob, Request
@@ -102,7 +102,7 @@ class FolderCheck:
         summary = outcome.reason.partition("\n")[0].partition("(command: ")[0]  # Its words are not what was missed.
         may_miss = outcome.state is State.FAILED and _MISSING.search(summary)
         found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
-        uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder}
+        uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.
             is_relative = _NO_RELATIVE_FILE.match(summary)
             return (
