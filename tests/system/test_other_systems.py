@@ -249,7 +249,7 @@ def test_ctrl_c_leaves_the_run_and_a_busy_mesh_looks_at_files(laptop: Laptop, ho
     laptop.write("../plan.py", PLAN)
     try:
         assert "nothing to retry" in laptop.run(f"../plan.py {survey}", 1)[1]
-        hosts["lab1"].run(f"echo other > {folder}/note.txt")
+        hosts["lab1"].run(f"sh -c 'echo other >{folder}/note.txt'")
         assert f"{folder}/note.txt has changed" in laptop.run(f"../plan.py {survey}")[0]
         without = laptop.run(f"../plan.py {survey} without-inspectors")[0]
         assert f"{folder}/note.txt cannot be looked at: no node with a free slot" in without
