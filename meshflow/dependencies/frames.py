@@ -11,12 +11,14 @@ from meshflow.interpreter.loaded_modules import LOADING_PARTS, is_installed
 _READERS, _WRITERS = re.compile("read|load|scan_|open_"), re.compile("write|save|dump|export|sink_|^to_")
 _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")
 _OBSERVER = f"{os.path.dirname(__file__)}/observer.py"
+_FINDING_MESH = ("meshflow.network.", "meshflow.session.runs.session")
+"""No result depends on how a client finds its mesh."""
 _UNOBSERVED = (
     *LOADING_PARTS,
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
-    *("meshflow.network.", "meshflow.session.runs.session"),
+    *_FINDING_MESH,
 )
-"""These modules note their dependencies themselves, or have none: no result depends on how a client finds its mesh."""
+"""These modules note their dependencies themselves, or have none."""
 _USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "_call", "__call__"))
 """Except in these functions, which run code of the user."""
 _IMPORT_MACHINERY = ("importlib._bootstrap", "importlib.metadata", "importlib_metadata", "zipimport", "linecache")
@@ -80,10 +82,16 @@ def is_observed(frame: FrameType | None) -> bool:
         if module.startswith(_IMPORT_MACHINERY) or (module.startswith(_UNOBSERVED) and not _calls_user_code(each)):
             return False
         if module.startswith("meshflow.config."):  # It reads for its caller.
-            continue
+            return not _reader_of(each).startswith(_FINDING_MESH)
         if module.startswith("meshflow.") or not is_library(each) or each.f_code.co_name == "<module>":
             break
     return True
+
+
+def _reader_of(frame: FrameType) -> str:
+    """The module that has called `meshflow.config`."""
+    modules = (module_of(each) for each in stack(frame))
+    return next((name for name in modules if not name.startswith(("meshflow.config.", "contextlib"))), "")
 
 
 def _calls_user_code(frame: FrameType) -> bool:
