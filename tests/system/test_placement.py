@@ -93,11 +93,25 @@ def test_other_uses_of_the_folder_are_noted(calm: RealMesh, project: Path, scrip
         f"import os; os.chdir('NODE')\n{SCALED}",
         of_command("cat NODE/gain.txt; echo gain.txt"),
         of_command("cat gain.txt", "cwd='NODE'"),
+        of_function("return os.path.exists('matplotlibrc'), open('NODE/gain.txt').read()"),
     ],
-    ids=["absolute", "temporary", "script", "command", "cwd"],
+    ids=["absolute", "temporary", "script", "command", "cwd", "matplotlib"],
 )
 def test_tasks_that_do_not_depend_on_the_folder_say_nothing(calm: RealMesh, project: Path, script: str) -> None:
     said = submit(calm, project, script, "--wait")[1]
+    assert "flow completed" in said
+    assert NOTE not in said
+
+
+@pytest.mark.parametrize("has_settings", [False, True])
+def test_the_files_of_a_client_are_not_those_of_its_task(mesh: RealMesh, tmp_path: Path, has_settings: bool) -> None:
+    mesh.start("one")
+    mesh.await_ready("one")
+    if has_settings:
+        mesh.write("meshflow.yml", "mesh: {timeout_s: 20}")
+    (project := tmp_path / "project").mkdir()
+    script = of_function("from meshflow.flows import save_result; save_result('a', inputs={}, outputs={'v': x})")
+    said = submit(mesh, project, script, "--wait")[1]
     assert "flow completed" in said
     assert NOTE not in said
 
