@@ -34,9 +34,13 @@ _RUNS = 5
 _ATTACH_S = 1.0
 """What `perf` takes at most until it counts."""
 
-_CLIENT, _OWNER, _LOG = "client", "owner: its loop", "owner: the threads that write the log"
-_NODES, _ZEROMQ, _TASK_PROCESSES = "nodes that run the tasks: their loops", "ZeroMQ's threads", "task processes"
-STAGES = (_CLIENT, _OWNER, _LOG, _NODES, _ZEROMQ, _TASK_PROCESSES)
+_CLIENT, _OWNER, _OTHERS = "client", "owner: its loop", "owner: its other threads"
+_NODES, _ZEROMQ, _TASK_PROCESSES = (
+    "nodes that run the tasks: their loops",
+    "ZeroMQ's threads",
+    "processes of tasks and of the store",
+)
+STAGES = (_CLIENT, _OWNER, _OTHERS, _NODES, _ZEROMQ, _TASK_PROCESSES)
 IN_ALL = "in all"
 
 _EVENTS = {
@@ -45,7 +49,7 @@ _EVENTS = {
     "syscalls:sys_enter_sendto": "messages to others",
     "syscalls:sys_enter_fdatasync": "writes to the disk",
 }
-_ONLY_OF = {"messages to others": _ZEROMQ, "writes to the disk": _LOG}
+_ONLY_OF = {"messages to others": _ZEROMQ, "writes to the disk": _TASK_PROCESSES}
 """Where this event means what it is called here."""
 
 Thread = tuple[int, int]
@@ -157,7 +161,7 @@ def _stage(pid: int, *, is_first: bool, name: str, pids: list[int]) -> str:
     if pid == os.getpid():
         return _CLIENT
     if pid == pids[0]:
-        return _OWNER if is_first else _LOG
+        return _OWNER if is_first else _OTHERS
     return _NODES if pid in pids else _TASK_PROCESSES
 
 
