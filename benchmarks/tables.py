@@ -93,9 +93,12 @@ def headlines() -> str:
             times = [seconds[f"{system}, {row}"] for system in (OURS, "Dask", "Ray")]
             cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
             lines.append(f"| {title} | {' | '.join(cells)} |")
-    one, four = (f"commit {each['commit']} on {each['machine']['processor']}" for each in map(_result, _HEADLINES))
-    origin = f"Medians; compare them only within a row. One host: {one}. Four hosts: {four}."
-    return "\n".join([*lines, "", textwrap.fill(origin, 120)]) + "\n"
+    one, four = map(_result, _HEADLINES)
+    origin = (
+        f"Medians, measured at commit {one['commit']} and {four['commit']}. Compare them only within a row: one host\n"
+        f"was {one['machine']['processor']}, and four were {four['machine']['processor']}."
+    )
+    return "\n".join([*lines, "", origin]) + "\n"
 
 
 def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
