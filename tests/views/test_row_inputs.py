@@ -5,7 +5,6 @@ from collections import namedtuple
 from pathlib import Path
 
 import numpy as np
-import pandas as pd
 import pytest
 
 from meshflow.protocol.row_inputs import inputs_after, inputs_in_labels, pack_inputs, unpack_inputs
@@ -91,6 +90,7 @@ def test_people_get_the_whole_input_if_there_is_room_or_labels_are_alike() -> No
 
 
 def test_if_one_table_has_its_index_written_all_have() -> None:
+    pd = pytest.importorskip("pandas")
     frames = [pd.DataFrame({"v": [5, 6]}, index=index) for index in ([0, 1], [10, 20])]
     for names, columns in (as_table(frames), flat([Row("f[0]", {}, "completed", each) for each in frames])):
         assert (columns[names.index("index")], names.index("index") < names.index("v")) == ([0, 1, 10, 20], True)
