@@ -196,6 +196,14 @@ def test_error_of_gather_names_its_call(calls: Calls, sender: FakeSender, argume
         assert raised.value.__notes__ == [f"gathered at index {place} calls: {bad.call.function.name}({shown})"]
 
 
+def test_error_of_gather_names_its_key_in_a_dictionary(calls: Calls, sender: FakeSender) -> None:
+    good, bad = submit(calls, 1), submit(calls, 2)
+    settle(sender.made[0], True, 1)
+    settle(sender.made[1], False, ValueError("no peak"))
+    with pytest.raises(ValueError, match=r"no peak\ngathered at index 1 of 2 calls \(key S41\): "):
+        gather({"S40": good, "S41": bad})
+
+
 def test_gather_raises_the_stop_iteration_of_a_call(calls: Calls, sender: FakeSender) -> None:
     good, bad = submit(calls, 1), submit(calls, 2)
     settle(sender.made[0], True, 1)

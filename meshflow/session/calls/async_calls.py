@@ -267,9 +267,9 @@ async def map_calls(
     return submitted
 
 
-async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
+async def gather(given: Any, *, return_exceptions: bool = False) -> Any:
     """`AsyncClient.gather`."""
-    awaited, rebuild = extract_futures(awaited, lambda part: isawaitable(part) or isinstance(part, Future))
+    awaited, rebuild = extract_futures(given, lambda part: isawaitable(part) or isinstance(part, Future))
     if not all(isinstance(future, AsyncFuture) for future in awaited):
         awaited = [asyncio.wrap_future(each) if isinstance(each, Future) else each for each in awaited]
         return rebuild(list(await asyncio.gather(*awaited, return_exceptions=return_exceptions)))
@@ -293,7 +293,7 @@ async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
         return rebuild(results_of(awaited, asyncio.CancelledError if return_exceptions else None))
     except Exception as error:
         if failed is not None:
-            name_call(error, *failed)
+            name_call(error, *failed, given)
         raise
 
 

@@ -638,10 +638,10 @@ def cancel_all(cancelled: Iterable[CallFuture[Any]]) -> None:
         owner.cancel(calls)
 
 
-def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
+def gather(given: Any, *, return_exceptions: bool = False) -> Any:
     """`Client.gather`."""
     __tracebackhide__ = True  # As in `CallFuture.result`.
-    awaited, rebuild = extract_futures(awaited)
+    awaited, rebuild = extract_futures(given)
     pending = awaited
     if any(map(_is_async, set(map(type, awaited)))):
         _refuse_async(pending := [future for future in awaited if not future.done()])
@@ -649,7 +649,7 @@ def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     try:
         if return_exceptions:
             futures.wait(pending)
-        return rebuild(results_of(awaited, futures.CancelledError if return_exceptions else None))
+        return rebuild(results_of(awaited, futures.CancelledError if return_exceptions else None, given))
     except KeyboardInterrupt:
         cancel_all(future for future in awaited if isinstance(future, CallFuture))
         raise
@@ -662,9 +662,9 @@ def want_all(wanted: Iterable[Any]) -> None:
             future._want()
 
 
-def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) -> list[Any]:
+def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None, given: object = None) -> list[Any]:
     """The results of futures of either kind. With `cancelled`, the error for a cancelled future, errors are returned in
-    place of results; otherwise the first one is raised."""
+    place of results; otherwise the first one is raised. `given` is for `name_call`."""
     __tracebackhide__ = True
     if cancelled is not None:
         return [cancelled() if future.cancelled() else _result_or_error(future) for future in awaited]
@@ -673,7 +673,7 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
         for future in awaited:  # Not `map`, which would take a call's StopIteration for the end.
             results.append(future.result())  # noqa: PERF401
     except Exception as error:
-        name_call(error, awaited, len(results))
+        name_call(error, awaited, len(results), given)
         raise
     except SystemExit as error:
         warn_of_exit(error, awaited, len(results))

@@ -15,11 +15,14 @@ _log = logging.getLogger(__name__)
 _START = "gathered at index"
 
 
-def name_call(error: BaseException, awaited: Sequence[Any], place: int) -> None:
-    """Add a note to the error of one of these futures. It replaces that of an earlier `gather`."""
+def name_call(error: BaseException, awaited: Sequence[Any], place: int, given: object = None) -> None:
+    """Add a note to the error of one of these futures. It replaces that of an earlier `gather`. `given` is the argument
+    of `gather`."""
     call = getattr(awaited[place], "call", None)
     if isinstance(call, Call) and (len(awaited) > 1 or hasattr(error, "__notes__")):
-        note = f"{_START} {place} of {len(awaited)} calls: {call.function.name}({_arguments_of(call)})"
+        keys = [key for key, each in given.items() if each is awaited[place]] if type(given) is dict else []
+        key = f" (key {arguments_label(keys[:1], {})})" if keys else ""
+        note = f"{_START} {place} of {len(awaited)} calls{key}: {call.function.name}({_arguments_of(call)})"
         others = [each for each in getattr(error, "__notes__", ()) if _START not in each]
         with suppress(Exception):  # The error may be a frozen dataclass.
             error.__notes__ = [*others, note] if len(awaited) > 1 else others
