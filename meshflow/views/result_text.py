@@ -126,16 +126,21 @@ class _Writer:
         """In a pipe, the form that `numpy.loadtxt` reads. Empty: it is better written as a list."""
         if array.ndim == 1 and (self._is_terminal or depth):
             return []
-        if self._is_large_array(array):
-            count = max(1, min(self._ends, int(width) // (2 * _NUMBER_CHARS)))  # So that it is not continued below.
-            kept = self._shortened(array, ["..."] * array.shape[1])
-            rows = jsonable([[*row[:count], "...", *row[-count:]] if len(row) > 2 * count else row for row in kept])
-            self.is_whole, self.is_shortened = False, True
-        else:
-            rows = jsonable(array)
+        if not self._is_large_array(array):
+            return self._grid(array, array.ndim, width)
+        self.is_whole, self.is_shortened = False, True
+        kept = self._shortened(array, ["..."] * array.shape[1])
+        for count in range(max(1, min(self._ends, int(width) // (2 * _NUMBER_CHARS))), 0, -1):
+            rows = [[*row[:count], "...", *row[-count:]] if len(row) > 2 * count else row for row in kept]
+            if "" not in (lines := self._grid(rows, 2, width)):  # It is not continued below.
+                break
+        return lines
+
+    def _grid(self, array: Any, dimensions: int, width: float) -> list[str]:
+        rows = jsonable(array)
         if not isinstance(rows, list):
             return []
-        columns = [rows] if array.ndim == 1 else [list(column) for column in zip(*rows, strict=True)]
+        columns = [rows] if dimensions == 1 else [list(column) for column in zip(*rows, strict=True)]
         return self._table(Table([], columns), width, 0)
 
     def _entries(self, entries: Mapping[Any, Any], width: float, depth: int) -> list[str]:

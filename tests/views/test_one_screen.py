@@ -35,6 +35,12 @@ def test_a_shortened_array_has_its_corners_and_its_shape() -> None:
     assert as_line(np.arange(2000)).startswith("[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, ..., 1990, ")
 
 
+@pytest.mark.parametrize("width", [80, 100, 120, 180])
+def test_a_shortened_array_of_long_numbers_is_not_continued_below(width: int) -> None:
+    frame = -np.random.default_rng(0).random((512, 512)) * 1e-12
+    assert "" not in as_text(frame, width, 40).text.split("\n")
+
+
 @pytest.mark.parametrize("value", [list(range(300)), [{"n": n} for n in range(39)], np.eye(20, dtype=int), "a\n" * 30])
 def test_what_fits_is_whole(value: object) -> None:
     text = as_text(value, 100, 40)
