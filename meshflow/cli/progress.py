@@ -230,7 +230,9 @@ class Progress:
             echo(traceback, file=self._err)
         reason = f": {_first_line(view.reason)}" if view.reason else ""
         work = work_of(view)
-        counted = f"{view.counts.done}/{view.counts.total} tasks done ({work})" if view.counts.total else "no tasks"
+        counts, worked = view.counts, work.ran + work.kept
+        share = f", {worked} with work" if worked < counts.done else ""
+        counted = f"{counts.done}/{counts.total} tasks done{share} ({work})" if counts.total else "no tasks"
         if work.is_needless:
             counted = str(work)
         echo(

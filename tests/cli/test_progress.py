@@ -245,6 +245,16 @@ def test_step_that_works_is_shown_and_counted_beside_kept_one(watching: Watching
     assert last.endswith("2/2 tasks done (1 ran, 1 kept)")
 
 
+def test_last_line_says_how_many_of_the_tasks_had_work(watching: Watching) -> None:
+    first, second = DEFINITION.spec.tasks
+    watching.view.dags["main_dag:1"].define(replace(DEFINITION.spec, tasks=(first._replace(is_builtin=True), second)))
+    ends = TaskStarted(0, 1, 1, WORKER), END, TaskStarted(1, 1, 1, WORKER), replace(END, task=1)
+    watching.happen(batch(DAG, 1, *ends), 0.2)
+    watching.happen(batch(RUN, 1, RunEnded(State.COMPLETED, "")), 1.0)
+    watching.progress.finish(1.0)
+    assert watching.err.getvalue().endswith("2/2 tasks done, 1 with work (1 ran, 0 kept)\n")
+
+
 def test_builtin_task_is_shown_only_if_it_fails(watching: Watching) -> None:
     redefine(watching, is_builtin=True)
     watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), END), 0.2)

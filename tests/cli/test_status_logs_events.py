@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.ids import RunId, dag_run_id
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.protocol.attempts import Attempt
@@ -24,6 +25,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, AskStop, UpdateRun
+from meshflow.views.run import RunView
 from meshflow.volumes.output_files import OUTPUTS_KEY
 from tests.cli.conftest import Run, as_terminal, document
 from tests.client.fake_mesh import FakeMesh
@@ -371,6 +373,12 @@ def test_status_of_run_shows_start_time_and_duration(run: Run) -> None:
     second = run("status", "simple").stdout.splitlines()[1]
     assert second.startswith("started ")
     assert second.endswith(", took 5.000 s, 2/2 tasks done")
+
+
+def test_status_of_a_completed_run_has_its_notes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "note:" not in run("status", "simple").stdout
+    monkeypatch.setattr(RunView, "notes", FAILED_CALLS.note("errors"))
+    assert "\nnote: some calls have raised errors; " in run("status", "simple").stdout
 
 
 def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:

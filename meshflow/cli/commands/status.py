@@ -25,6 +25,7 @@ from meshflow.client.documents import (
     warning_document,
 )
 from meshflow.core.reasons import of_store
+from meshflow.core.run import notes
 from meshflow.errors import StoreUnavailable
 from meshflow.protocol.records import State
 from meshflow.session.connection.mesh import NoMesh
@@ -146,7 +147,10 @@ def show_run(
         return
     _show_head(view, summary, now, time_format)
     waits = {}
-    if not view.state.is_final:
+    if view.state.is_final:
+        for sentence in notes.sentences(view.notes):
+            echo(f"note: {sentence}")
+    else:
         show_reason(explain_run(run, reports, view=view), now, with_details=False)
         waits = wait_reasons(view, reports)
     is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MAX_TASKS
