@@ -11,7 +11,7 @@ import sys
 import time
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cache
 from types import FrameType
 from typing import Any, AnyStr, NamedTuple
@@ -147,11 +147,15 @@ def set_variables(variables: Mapping[str, str]) -> None:
         os.environ.update(pinned_variables)
 
 
-@contextmanager
-def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
+def with_variables(variables: Mapping[str, str]) -> AbstractContextManager[None]:
     """Within the block, this process has the variables for tasks."""
     removed = filter(None, variables.get(REMOVED, "").split("="))
-    wanted = {**dict.fromkeys(removed), **variables}
+    return assigned({**dict.fromkeys(removed), **variables})
+
+
+@contextmanager
+def assigned(wanted: Mapping[str, str | None]) -> Iterator[None]:
+    """Within the block, this process has these variables, and lacks those with None."""
     before = {name: os.environ.get(name) for name in wanted}
     assign(os.environ, wanted.items())
     try:

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -21,6 +21,7 @@ from meshflow.client.debugging.recorded_task import Caller, RecordedTask
 from meshflow.config.config import Config
 from meshflow.environments import builds, places
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
+from meshflow.interpreter.process_environment import assigned
 from meshflow.pickling.pickler import format_error
 from meshflow.processes.runner import other_python
 from meshflow.processes.supervisor.interpreters import interpreter_of
@@ -74,29 +75,12 @@ def in_environment(
     elif profile.runs_functions:
         pinned_code.pin()
     interpreter = interpreter_of(built, profile.runs_functions and not stays_here)
-    with _activated(dict(interpreter.variables)):
+    with assigned({name: text or None for name, text in interpreter.variables}):
         if not interpreter.python:
             return function(task, caller)
         task = dataclasses.replace(task, large_inputs={key: _sendable(each) for key, each in task.large_inputs.items()})
         result: T = _call_in_child(interpreter, partial(function, task), caller)
         return result
-
-
-@contextmanager
-def _activated(variables: Mapping[str, str]) -> Iterator[None]:
-    before = {name: os.environ.get(name, "") for name in variables}
-    _set(variables)
-    try:
-        yield
-    finally:
-        _set(before)
-
-
-def _set(variables: Mapping[str, str]) -> None:
-    for name, text in variables.items():
-        os.environ.pop(name, None)
-        if text:
-            os.environ[name] = text
 
 
 def _call_in_child(interpreter: Interpreter, function: Callable[[Caller], object], caller: Caller) -> Any:
