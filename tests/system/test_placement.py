@@ -129,6 +129,21 @@ def test_the_failure_for_a_missing_file_names_the_folder(calm: RealMesh, project
     assert (str(calm.work) in said.replace(str(project), ""), NOTE in said) == (False, False)
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        of_command("zcat only.txt", "inputs=['only.txt'], volume=Volume('data', 'PROJECT')"),
+        of_command("cat gain.txt", "inputs=['only.txt'], volume=Volume('data', 'PROJECT')"),
+        of_function("breakpoint()\n    return x"),
+    ],
+    ids=["damaged", "undeclared", "breakpoint"],
+)
+def test_other_failures_are_not_blamed_on_the_folder(calm: RealMesh, project: Path, script: str) -> None:
+    said = submit(calm, project, "from meshflow import Volume\n" + script.replace("PROJECT", str(project)), "--wait")[1]
+    assert "flow failed" in said
+    assert "relative paths" not in said
+
+
 def test_here_is_kept_by_a_retry_and_has_its_own_cached_results(calm: RealMesh, project: Path) -> None:
     script = of_function("return subprocess.getoutput('pwd')", "cache=True")
     assert result(calm, submit(calm, project, script)[0]) == [str(calm.work)] * 3

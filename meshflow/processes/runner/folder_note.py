@@ -97,10 +97,13 @@ class FolderCheck:
         self._run = self._users = ""
         """The last run that was asked for, and the folder of its user."""
 
-    def apply(self, outcome: Outcome, chosen: str, run: RunId, ask: Callable[[Request], Answer]) -> Outcome:
-        """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any."""
+    def apply(
+        self, outcome: Outcome, chosen: str, run: RunId, ask: Callable[[Request], Answer], *, is_staged: bool = False
+    ) -> Outcome:
+        """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any.
+        `is_staged`: it has worked in a folder of its own, to which the paths in its error refer."""
         summary = outcome.reason.partition("\n")[0].partition("(command: ")[0]  # Its words are not what was missed.
-        may_miss = outcome.state is State.FAILED and _MISSING.search(summary)
+        may_miss = outcome.state is State.FAILED and not is_staged and _MISSING.search(summary)
         found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.

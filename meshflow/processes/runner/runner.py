@@ -197,6 +197,8 @@ class TaskRunner:
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
         self._running: JobOptions | None = None
+        self._is_staged = False
+        """Whether the last task that has started works in a folder of its own."""
         """The options of the task whose own code has begun; None: it is still being loaded."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
@@ -372,7 +374,8 @@ class TaskRunner:
             outcome = _MUST_RUN if PROBE in job.forced else outcome  # The real attempt will tell.
         if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
-            outcome = self._folder_check.apply(outcome, bundle.folder, workflow_of(job.attempt.run), ask)
+            run, is_staged = workflow_of(job.attempt.run), self._running is not None and self._is_staged
+            outcome = self._folder_check.apply(outcome, bundle.folder, run, ask, is_staged=is_staged)
         if task_notes.pending:
             outcome = replace(outcome, reason=outcome.reason + task_notes.take())
         ended_at = time.time()
@@ -447,6 +450,7 @@ class TaskRunner:
         trace = observer.trace() if task._is_traced(job.forced) else None
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
+        self._is_staged = task.has_files
         if task._job_limit:
             limited.announce(task, client)
         action, raised = task._run_with_callbacks(
