@@ -100,7 +100,10 @@ class Tunnel:
                 self._keys = tuple(map(parse_key, texts[:MAX_KEYS])) or self._keys
                 self._asked_at = time.monotonic()
             if not (self._addresses and self._keys):
-                raise NoTunnel(f"no node of the mesh {self._mesh!r} runs on {self.host}; start one there: meshflow up")
+                raise NoTunnel(
+                    f"no node of the mesh {self._mesh!r} runs on {self.host}; start one there: meshflow up (to read "
+                    "ended runs without one, type the command on the host of the store)"
+                )
             return self._addresses
 
     def keys(self) -> tuple[MeshKey, ...]:
