@@ -609,6 +609,17 @@ def test_jobs_behind_a_task_that_turns_out_long_are_taken_back_and_returned() ->
     assert begun(working.get(attempt(9), attempt(10), now=0.06)) == [], "tasks are known to be long now"
 
 
+def test_jobs_sent_ahead_are_recalled_as_soon_as_the_backlog_has_ended() -> None:
+    working = short()
+    working.worker.offered(ANN, 7)
+    working.worker.flush(0.001)
+    working.worker.work(ANN, Work(tuple(map(job, many(2))), {}, 7), 0.001)
+    assert begun(working.worker.flush(0.001)) == [1, 2]
+    assert recalls(working.worker.flush(0.1)) == []
+    working.worker.offered(ANN, 0)
+    assert recalls(working.worker.flush(0.1)) == [Recall(tuple(many(2)))]
+
+
 def test_recalled_job_that_already_started_completes() -> None:
     working = short()
     working.get(*many(2), now=0.001)

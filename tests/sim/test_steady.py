@@ -41,7 +41,7 @@ def test_no_job_waits_while_a_slot_is_idle_for_longer_than_two_round_trips(
 ) -> None:
     """But for one in two hundred: an owner that had to ask twice, or whose job crossed with the withdrawal of its
     credit. Such a one has a round trip more, or credit lay for `linger_s` with who did not need it."""
-    idle_s = [job.idle_s for seed in (0, 1) for job in play(nodes, owners, seconds, seed).jobs]
+    idle_s = [job.idle_s for seed in (0, 1, 3) for job in play(nodes, owners, seconds, seed).jobs]
     assert sum(waited_s > 2 * ROUND_TRIP_S for waited_s in idle_s) <= len(idle_s) / 200, sorted(idle_s)[-9:]
     assert max(idle_s) < 4 * ROUND_TRIP_S
 

@@ -109,8 +109,8 @@ class Worker:
         """Whether a large result has shown that the jobs on this node may be too many."""
         self._announced_slots = settings.slots
         """The number of slots that the shell knows."""
-        self._recall_at = math.inf
-        """The time at which jobs that were started in advance have waited for too long."""
+        self._ahead_since = math.inf
+        """The time since which jobs are started in advance, or at which these were last looked at."""
         self._signals = PendingSignals()
         self.backlog = Backlog(spool, settings.max_backlog_bytes)
         """The storage for waiting reports and values, with a common limit for their memory."""
@@ -457,9 +457,9 @@ class Worker:
             if isinstance(held.job, LeaseJob):
                 self._leases[held.job.attempt] = held.owner
         if self._held.started_count <= slots:
-            self._recall_at = math.inf
-        elif self._recall_at == math.inf:
-            self._recall_at = now + self._stale_s
+            self._ahead_since = math.inf
+        elif self._ahead_since == math.inf:
+            self._ahead_since = now
         return effects
 
     def _shorten_leases(self) -> list[Effect]:
@@ -495,7 +495,7 @@ class Worker:
             self._return_job(first)
         if now < self._recall_at:
             return []
-        self._recall_at = now + stale_s
+        self._ahead_since = now
         if self._held.old_count(now - stale_s) <= self._slots:
             return []
         self._pace.raise_estimate(stale_s)
@@ -505,6 +505,11 @@ class Worker:
     def _stale_s(self) -> float:
         """The time after which a waiting job should run elsewhere. It is much longer if no other node is idle."""
         return self.settings.stale_s * (_BUSY_FACTOR if self._credit.has_backlog else 1)
+
+    @property
+    def _recall_at(self) -> float:
+        """The time at which jobs that were started in advance may have waited for too long."""
+        return self._ahead_since + self._stale_s
 
     @property
     def _stuck_at(self) -> float:
