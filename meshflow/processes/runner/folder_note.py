@@ -13,6 +13,7 @@ from meshflow.core.run import notes
 from meshflow.core.run.outcome import with_note
 from meshflow.dependencies import frames
 from meshflow.dependencies.literals import paths_in
+from meshflow.dependencies.paths import WORKING_FOLDER
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.packing.calls import remote_folder_of
@@ -29,6 +30,7 @@ _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with 
 _NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
 """One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
+_OF_EARLIER_STEP = "the working folder of an earlier task is gone: it must return loaded data, not a lazy handle"
 _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
 
 
@@ -104,6 +106,8 @@ class FolderCheck:
         `is_staged`: it has worked in a folder of its own, to which the paths in its error refer."""
         summary = outcome.reason.partition("\n")[0].partition("(command: ")[0]  # Its words are not what was missed.
         may_miss = outcome.state is State.FAILED and not is_staged and _MISSING.search(summary)
+        if may_miss and WORKING_FOLDER in summary:
+            return replace(outcome, reason=with_note(outcome.reason, _OF_EARLIER_STEP))
         found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.

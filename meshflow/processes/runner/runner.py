@@ -198,7 +198,7 @@ class TaskRunner:
         """Whether the last task has sent a request to its run."""
         self._running: JobOptions | None = None
         self._is_staged = False
-        """Whether the last task that has started works in a folder of its own."""
+        """Whether the running task works in a folder of its own."""
         """The options of the task whose own code has begun; None: it is still being loaded."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
@@ -365,7 +365,7 @@ class TaskRunner:
 
     def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
         """Run the task `name` of a job."""
-        started_at, self._running = time.time(), None
+        started_at, self._running, self._is_staged = time.time(), None, False
         try:
             observer.begin()
             outcome = self._attempt(self._load(job, name, files), job, name, number, files)
@@ -374,8 +374,8 @@ class TaskRunner:
             outcome = _MUST_RUN if PROBE in job.forced else outcome  # The real attempt will tell.
         if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
-            run, is_staged = workflow_of(job.attempt.run), self._running is not None and self._is_staged
-            outcome = self._folder_check.apply(outcome, bundle.folder, run, ask, is_staged=is_staged)
+            run = workflow_of(job.attempt.run)
+            outcome = self._folder_check.apply(outcome, bundle.folder, run, ask, is_staged=self._is_staged)
         if task_notes.pending:
             outcome = replace(outcome, reason=outcome.reason + task_notes.take())
         ended_at = time.time()

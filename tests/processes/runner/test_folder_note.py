@@ -34,3 +34,11 @@ def test_files_in_the_command_of_a_step_are_not_what_it_has_missed(tmp_path: Pat
 
     assert has_note("task 'test' failed with exit code 1: reads.gz does not exist")
     assert not has_note("task 'test' failed with exit code 1 (command: gzip -t reads.gz)")
+
+
+@pytest.mark.parametrize("is_staged", [False, True])
+def test_a_file_in_the_folder_of_an_earlier_step_is_named_as_the_cause(is_staged: bool) -> None:
+    reason = "FileNotFoundError: [Errno 2] No such file or directory: '/tmp/meshflow-step-5d3c/nc/2001.nc'"
+    failed = Outcome(State.FAILED, reason, b"", None)
+    outcome = FolderCheck("/node").apply(failed, "", RunId("run"), id, is_staged=is_staged)
+    assert ("working folder of an earlier task" in outcome.reason) != is_staged
