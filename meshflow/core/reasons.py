@@ -311,15 +311,18 @@ def of_raises(tasks: Sequence[Task]) -> list[Reason]:
     return found
 
 
-def within_limits(dag_run: RunId, reason: Reason, nodes: Sequence[Node]) -> Reason:
+def within_limits(dag: "DagRun", reason: Reason, nodes: Sequence[Node]) -> Reason:
     """The reason of a task, if the owner of its dag run is considered too: it may leave free slots unused."""
-    owner = next((node for node in nodes if dag_run in node.held), None)
-    if owner is None:
+    owner = next((node for node in nodes if dag.run in node.held), None)
+    if owner is None and not (dag.misfits and any(node.busy_slots >= node.slots > 0 for node in nodes)):
         return reason
-    if reason.code == "starting":
-        text = f"waits: limit reached: node {owner.name} starts no task until the store has saved more of its logs"
-        return replace(reason, code="limit_reached", text=text)
-    return replace(reason, because=tuple(within_limits(dag_run, each, nodes) for each in reason.because))
+    if reason.code != "starting":
+        return replace(reason, because=tuple(within_limits(dag, each, nodes) for each in reason.because))
+    if owner is None:
+        misfits = "; ".join(dict.fromkeys(each.partition("; ")[0] for each in dag.misfits[:_MAX_NAMED]))
+        return replace(reason, code="slots_busy", text=f"waits for a slot on a node that fits it: {misfits}")
+    text = f"waits: limit reached: node {owner.name} starts no task until the store has saved more of its logs"
+    return replace(reason, code="limit_reached", text=text)
 
 
 def of_schedule(entry: Entry[Recurring], last: RunRecord | None, due_at: float, now: float) -> Reason:
@@ -520,6 +523,7 @@ class DagRun(Protocol):
     reason: str
     created_at: float
     stopping: Stopping | None
+    misfits: list[str]
 
     @property
     def tasks(self) -> Sequence[Task]:
@@ -563,10 +567,11 @@ def _paused(run: Run, subject: str, text: str, because: tuple[Reason, ...] = ())
     return Reason("paused_run", subject, text, run.paused_at, fix=f"meshflow resume {run.run}", because=because)
 
 
-def failed_tasks(tasks: Sequence[T]) -> list[T]:
-    """The tasks that the reason of an ended run names as its causes."""
+def failed_tasks(tasks: Sequence[T], reason: str = "") -> list[T]:
+    """The tasks that the reason of an ended run names as its causes. The one with which `reason` begins comes first."""
     states = (State.FAILED, State.LOST, State.ABORTED)
-    return [task for task in tasks if task.state in states and not task.instances][:_MAX_NAMED]
+    failed = [task for task in tasks if task.state in states and not task.instances]
+    return sorted(failed, key=lambda task: not reason.startswith(f"task {task.name!r} "))[:_MAX_NAMED]
 
 
 def all_started(tasks: Sequence[Task]) -> bool:
@@ -578,7 +583,7 @@ def all_started(tasks: Sequence[Task]) -> bool:
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
     """The same for a whole run, each with the name of its dag run. The dag run that has failed first comes first: the
     one that waits for it only fails because of it."""
-    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks))]
+    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.reason))]
     found.sort(key=lambda each: min(task.ended_at or 0.0 for task in each[1]))
     return [(name, task) for name, tasks in found for task in tasks][:_MAX_NAMED]
 
@@ -617,13 +622,14 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
 
 
 def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
-    if not any(node.held for node in nodes):
-        return of_tasks(run.tasks, nodes)
     held = {each: None for node in nodes for each in node.held}
+    held |= {dag.run: None for dag in run.dags.values() if dag.misfits}
+    if not held:
+        return of_tasks(run.tasks, nodes)
     found = of_tasks([task for dag in run.dags.values() if dag.run not in held for task in dag.tasks], nodes)
     for dag in run.dags.values():
         if dag.run in held:
-            found += [within_limits(dag.run, each, nodes) for each in of_tasks(dag.tasks, nodes)]
+            found += [within_limits(dag, each, nodes) for each in of_tasks(dag.tasks, nodes)]
     return found
 
 

@@ -174,7 +174,15 @@ def test_a_run_that_was_asked_to_end_or_has_a_failed_task_is_stopping() -> None:
 
 def test_failure_of_a_sub_dag_comes_before_that_of_the_task_that_waits_for_it() -> None:
     dags = {
-        name: SimpleNamespace(tasks=[waiting(state=State.FAILED, ended_at=at)])
+        name: SimpleNamespace(tasks=[waiting(state=State.FAILED, ended_at=at)], reason="")
         for name, at in (("main:1", 902.0), ("sub:2", 901.0))
     }
     assert [name for name, _ in failures(dags)] == ["sub:2", "main:1"]
+
+
+def test_the_task_that_the_reason_names_is_the_first_failure() -> None:
+    tasks = [waiting(state=State.FAILED) for _ in range(5)]
+    for number, task in enumerate(tasks):
+        task.name = f"fit[{number}]"
+    dag = SimpleNamespace(tasks=tasks, reason="task 'fit[4]' failed: no peak")
+    assert [task.name for _, task in failures({"main:1": dag})] == ["fit[4]", "fit[0]", "fit[1]"]

@@ -118,7 +118,7 @@ def explain_run(
         own, each = finder.why(dag, place, nodes), dag.tasks[place]
         if not own.is_over and (error := store_error_of(reports)):
             return of_store(own.subject, error)
-        own = within_limits(dag.run, own, nodes)
+        own = within_limits(dag, own, nodes)
         if with_output and each.state is State.QUEUED and each.node and each.reason and each.next_at is None:
             text = f"its last attempt, on {each.node}, has ended: {each.reason.splitlines()[0]}"
             own = replace(own, because=(*own.because, Reason("note", "note:", text)))
@@ -299,7 +299,7 @@ def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> lis
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
             if (key := (task.queue, task.needs, task.at_most_once)) not in texts:
-                texts[key] = within(view, within_limits(dag.run, of_waiting(task, "", nodes), nodes)).text
+                texts[key] = within(view, within_limits(dag, of_waiting(task, "", nodes), nodes)).text
             found.append((task.name, texts[key]))
         elif task.state is State.WAITING and graph is not None and (names := graph.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
