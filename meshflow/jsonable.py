@@ -90,6 +90,15 @@ def table_of(value: Any) -> Table | None:
     return None
 
 
+def as_cells(row: Any) -> Any:
+    """A row of a table, or one cell, in which each reduction of xarray is its number."""
+    if "xarray" not in sys.modules:
+        return row
+    if type(row) is dict:
+        return {key: as_cells(cell) for key, cell in row.items()}
+    return row.values[()] if library_of(row) == "xarray" and getattr(type(row), "ndim", None) and not row.ndim else row
+
+
 def with_common_index(values: Sequence[Any]) -> Sequence[Any]:
     """For values that become one table. If the nameless index of one table of pandas is a column, that of each is."""
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from meshflow.jsonable import Table, fields_of, jsonable, labels, table_of, with_common_index
+from meshflow.jsonable import Table, as_cells, fields_of, jsonable, labels, table_of, with_common_index
 from meshflow.protocol.records import State
 from meshflow.protocol.row_inputs import inputs_in_labels, unpack_inputs
 from meshflow.strict_json import dumps
@@ -125,7 +125,7 @@ def _of_one_type(cells: list[Any]) -> list[Any]:
 
 
 def _all_lines(rows: Sequence[Row]) -> list[tuple[Row, Mapping[Any, Any]]]:
-    values = with_common_index([row.value for row in rows])
+    values = with_common_index([as_cells(row.value) for row in rows])
     return [(row, cells) for row, value in zip(rows, values, strict=True) for cells in _lines(value)]
 
 

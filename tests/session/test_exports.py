@@ -18,6 +18,7 @@ from meshflow.errors import UsageError
 from meshflow.jsonable import jsonable
 from meshflow.session.runs.exports import save
 from meshflow.views.result_text import as_text
+from meshflow.views.rows import Row, flat
 from meshflow.web.attachments import attachment
 
 PNG = b"\x89PNG\r\n\x1a\n..."
@@ -194,3 +195,13 @@ def test_each_block_of_a_wide_table_has_the_whole_index() -> None:
     index = pd.MultiIndex.from_tuples([("S1", 1 / 3), ("S1", 2 / 3)])
     blocks = as_text(pd.DataFrame(np.full((2, 20), 1.5), index), 60).text.split("\n\n")
     assert {tuple(block.splitlines()[2].split()[:2]) for block in blocks} == {("S1", repr(2 / 3))}
+
+
+@pytest.mark.parametrize("name", ["rows.csv", "rows.parquet"])
+def test_a_reduction_of_xarray_is_a_number_in_a_table(tmp_path: Path, name: str) -> None:
+    pandas, xarray, _ = map(pytest.importorskip, ["pandas", "xarray", "pyarrow"])
+    mean = xarray.DataArray([1.0, 2.0], name="t").mean()
+    assert flat([Row("fit[0]", {}, "completed", {"mean": mean})]).columns[-2] == [1.5]
+    save([{"year": 2001, "mean": mean}], tmp_path / name)
+    read = pandas.read_csv if name.endswith("csv") else pandas.read_parquet
+    assert read(tmp_path / name).to_dict("records") == [{"year": 2001, "mean": 1.5}]

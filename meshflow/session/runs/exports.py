@@ -23,7 +23,7 @@ from types import NoneType
 from typing import Any, BinaryIO
 
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, table_of, with_common_index
+from meshflow.jsonable import Table, as_cells, fields_of, jsonable, labels, library_of, table_of, with_common_index
 from meshflow.session.runs.spreadsheets import find_misread, write_workbook
 from meshflow.strict_json import dumps
 from meshflow.volumes.file_ref import FileRef
@@ -116,7 +116,7 @@ def as_table(value: Any) -> Table:
     Raises:
         ValueError: it is no table.
     """
-    if (table := table_of(_without_xarray(value))) is not None:
+    if (table := table_of(value := _without_xarray(value))) is not None:
         return table
     if hasattr(value, "tocoo"):
         raise ValueError("it is sparse")
@@ -143,8 +143,8 @@ def as_table(value: Any) -> Table:
 
 def _without_xarray(value: Any) -> Any:
     """Data of xarray as a table of pandas, whose index has the coordinates."""
-    if library_of(value) != "xarray":
-        return value
+    if library_of(value := as_cells(value)) != "xarray":
+        return [*map(as_cells, value)] if type(value) is list else value
     return value.to_dataframe(name=value.name or "value") if hasattr(type(value), "name") else value.to_dataframe()
 
 
