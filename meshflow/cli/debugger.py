@@ -41,7 +41,10 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
     """Run a task, and return the exit code of the command."""
     tell = caller.tell
     code = "the current code" if recorded.is_edited else "the code of the run"
-    tell(f"task {recorded.name!r} of run {recorded.run}, with {code}")
+    tell(
+        f"task {recorded.name!r} of run {recorded.run}, with {code}"
+        + (recorded.label and f"; its input is {recorded.label}")
+    )
     if recorded.reason.startswith("ran longer than its timeout"):
         tell("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
     with suppress(OSError, ValueError):  # Its output may be no file.

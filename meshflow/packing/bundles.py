@@ -202,6 +202,11 @@ class Bundle:
         """For each pickle that tasks share, the function that creates these tasks; None: it must be unpickled each
         time."""
 
+    @property
+    def roots(self) -> tuple[str, ...]:
+        """The folders from which its files were taken."""
+        return () if self._origin is None else self._origin.roots
+
     def task(self, name: str, is_instance: bool = False) -> Any:
         """The task `name`, created anew with its own functions. `is_instance`: it need not have its lists.
 

@@ -9,7 +9,7 @@ Invariant: equal names mean equal files under equal paths, wherever the roots ar
 """
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate
@@ -72,7 +72,7 @@ class Snapshot:
             if path.endswith(SUFFIXES) and short_digest(data) != self.digests[inside]:
                 raise SnapshotOutdated(path)
             content[inside] = [is_executable, data]  # If data is written all the time, any state is sufficient.
-        return zlib.compress(wire.encode_value(content), 1), wire.encode_value(dict(self.digests))
+        return _pack_files(content), wire.encode_value(dict(self.digests))
 
 
 class SnapshotOutdated(MeshflowError):
@@ -87,6 +87,23 @@ def unpack_files(files: bytes) -> Mapping[str, tuple[bool, bytes]]:
     found = wire.decode_value(zlib.decompress(files))
     assert isinstance(found, dict), type(found)
     return {path: (is_executable, data) for path, (is_executable, data) in found.items()}
+
+
+def _pack_files(content: Mapping[str, object]) -> bytes:
+    return zlib.compress(wire.encode_value(dict(content)), 1)
+
+
+def with_present_modules(files: bytes, roots: Sequence[str]) -> tuple[bytes, list[str]]:
+    """Packed files whose Python modules are as they are in the roots now, and the names of those that differ."""
+    content, changed = {path: list(each) for path, each in unpack_files(files).items()}, []
+    for path, entry in content.items():
+        root, _, name = path.partition("/")
+        if name.endswith(".py"):
+            with suppress(OSError, ValueError, IndexError):  # It is gone, or does not follow from a root.
+                if (data := Path(roots[int(root)], name).read_bytes()) != entry[1]:
+                    entry[1] = data
+                    changed.append(name)
+    return _pack_files(content), changed
 
 
 def unpack_digests(data: bytes) -> dict[str, str]:

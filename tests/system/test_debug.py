@@ -203,6 +203,64 @@ def test_the_command_of_explain_opens_the_debugger_at_the_error(calm: RealMesh, 
     assert not [*(calm.work / "tmp").glob("meshflow-debug-*")]
 
 
+ROWS = """
+from meshflow import task, workflow
+
+@task
+def score(c):
+    assert c > 0
+
+@workflow
+def rows():
+    return score.map([1, -1])
+"""
+
+FOREIGN = """
+from meshflow import task, workflow
+
+@task
+def make():
+    return [__import__("only_on_" + "node").Frame()]
+
+@task
+def use(frame):
+    raise ValueError
+
+@task
+def total(frames):
+    raise ValueError
+
+@workflow
+def foreign():
+    made = make()
+    return use.map(made), total(made)
+"""
+
+
+def test_it_names_the_row_and_says_that_a_changed_list_is_not_used(calm: RealMesh) -> None:
+    run = failed(calm, "rows", ROWS)
+    code, output = typing(calm, "q\n", "debug", run.id)
+    assert (code, "with the current code; its input is c=-1" in output, "retry" in output) == (3, True, False), output
+    calm.write("rows.py", ROWS.replace("-1", "3"))
+    assert "note: its list has changed, but it gets the element of the run" in typing(calm, "q\n", "debug", run.id)[1]
+
+
+def test_a_value_that_needs_a_package_of_its_node_is_a_message(mesh: RealMesh, tmp_path: Path) -> None:
+    (packages := tmp_path / "site-packages").mkdir()
+    (packages / "only_on_node.py").write_text("class Frame: pass")
+    with pytest.MonkeyPatch.context() as patch:
+        path = [str(packages), *filter(None, [mesh.environment.get("PYTHONPATH")])]
+        patch.setitem(mesh.environment, "PYTHONPATH", os.pathsep.join(path))
+        mesh.start("one")
+    mesh.await_ready("one")
+    run = mesh.client().submit(mesh.write("foreign.py", FOREIGN), keep_going=True, keep_data=True)
+    assert run.wait(4 * PATIENCE_S) is State.FAILED
+    for words in (["debug", run.id, "use[0]"], ["debug", run.id, "total"], ["result", run.id, "make"]):
+        output = typing(mesh, "q\n", *words)[1]
+        assert "cannot be read here: ModuleNotFoundError" in output, output
+        assert ("install 'only_on_node' here" in " ".join(output.split()), "Traceback" in output) == (True, False)
+
+
 def test_it_uses_the_edited_code_or_that_of_the_run(calm: RealMesh, fits: RunHandle) -> None:
     calm.write("debugged_model.py", MODEL.replace("// width", "// (width or 1)"))
     assert fits.debug("fit[2]")[0] == 4300
@@ -505,9 +563,31 @@ def test_no_result_is_saved_and_the_elements_of_a_loop_are_not_mixed(calm: RealM
 def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
     run = calm.client().map_durable(lambda width, area: area // width, [4, 2, 0, 1], area=8, calls_per_task=3)
     run.wait(PATIENCE_S)
-    assert (run.debug("1"), run.debug("call=3")) == (4, 8)
+    assert (run.debug("1"), run.debug("call=3"), run.debug(0)) == (4, 8, 2)
+    assert calm.cli("explain", run.id).stdout.endswith(f"to debug: meshflow debug {run.id}\n")
     code, output = typing(calm, "p width, area\n", "debug", run.id)
     assert (code, "(Pdb) (0, 8)" in output) == (3, True), output
+
+
+NIGHT = """
+import meshflow, night_model
+
+with meshflow.Client() as client:
+    run = client.map_durable(night_model.inverse, [1, 0])
+    run.wait()
+    print(run.id)
+"""
+
+
+def test_a_call_of_map_durable_gets_the_edited_modules(calm: RealMesh) -> None:
+    calm.write("night_model.py", "def inverse(x):\n    return 1 / x\n")
+    program = [sys.executable, calm.write("night.py", NIGHT)]
+    run = subprocess.check_output(program, cwd=calm.work, env=calm.environment, text=True, timeout=PATIENCE_S).strip()
+    assert "no module has changed" in typing(calm, "q\n", "debug", run)[1]
+    calm.write("night_model.py", "def inverse(x):\n    return 1 / (x or 4)\n")
+    code, output = typing(calm, "q\n", "debug", run)
+    assert (code, "has changed: night_model.py" in output, "completed here: 0.25" in output) == (0, True, True), output
+    assert typing(calm, "q\n", "debug", run, "--same-code")[0] == 3
 
 
 def test_a_breakpoint_on_a_node_names_a_way_that_works(calm: RealMesh) -> None:

@@ -11,6 +11,7 @@ from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, reason_document
 from meshflow.core.reasons import failures, of_store
+from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.errors import StoreUnavailable
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import store_error_of
@@ -44,6 +45,8 @@ def explain(reference: str, output: str) -> None:
             subject, reason = f"{run.id}/{task}" if task else run.id, run.explain(task or None)
             if reason.code == "failed" and output == "text":
                 debug = _debug_command(run, task)
+            elif FAILED_CALLS.note("") in run.record.reason and not task:
+                debug = f"meshflow debug {run.id}"
     if output == "json":
         print_json(document("explanation", subject, **reason_document(reason)))
     else:

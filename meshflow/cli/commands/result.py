@@ -1,5 +1,6 @@
 """`meshflow result`: the result of a run, or of one of its tasks."""
 
+import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -110,7 +111,8 @@ def _show_what_is_there(
             rows = load_rows(run, task)
     except (NotFound, Ambiguous):
         if not failure.hint and (names := [*dict.fromkeys(each.name for _, each in maps_of(run.view()))]):
-            failure.hint = f"for the rows of a map: meshflow result {run.id} TASK, with {list_names(names)}"
+            others = f" (or {list_names(names[:-1])})" if len(names) > 1 else ""
+            failure.hint = f"for the rows of a map: meshflow result {run.id} {shlex.quote(names[-1])}{others}"
         return
     if keys:  # They name entries of the list, and not of the values.
         failure.hint = "--rows gives each row with its state; --key then chooses from each value"

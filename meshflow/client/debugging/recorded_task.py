@@ -15,6 +15,7 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
+from meshflow.packing.bundles import Bundle
 from meshflow.packing.submission import Submission
 from meshflow.pickling.pickler import Large
 from meshflow.pickling.random_streams import attempt_name
@@ -22,7 +23,7 @@ from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
-from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
@@ -31,6 +32,7 @@ from meshflow.session.runs.data import fetcher
 from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.explanation import TaskFinder
 from meshflow.session.runs.handle import RunHandle
+from meshflow.sources.snapshot import with_present_modules
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.calls_task import calls_of
 from meshflow.views.references import Ambiguous, NotFound, check_task
@@ -139,6 +141,8 @@ class RecordedTask:
     """Whether the code was loaded again."""
     is_at_most_once: bool
     reason: str
+    label: str
+    """Its input, if it is a row of a map."""
     attempt_name: str
     """That from which it has got its random numbers."""
     used: tuple[Dependency, ...]
@@ -178,7 +182,9 @@ class RecordedDag:
         if fold.tasks.shapes[place].is_remover or is_loader or self.run.record.has_parts:
             raise UsageError(f"task {task.name!r} is MeshFlow's own, and would change files or runs; name another one")
         task = dataclasses.replace(task, used=(*task.used, *_packages_of_process(fold, place)))
-        return task if same_code else self._with_edited_code(task)
+        if same_code:
+            return task
+        return self._with_edited_modules(task) if has_calls(self.run.view()) else self._with_edited_code(task)
 
     def producer(self, name: str) -> RecordedTask:
         """Another task, with the code of the run."""
@@ -215,6 +221,7 @@ class RecordedDag:
             is_edited=False,
             is_at_most_once=shape.at_most_once,
             reason=self.view.tasks[place].reason,
+            label=self.view.tasks[place].label,
             attempt_name=self._attempt_name(place),
             used=decode(fold.ends[place].dependencies if place in fold.ends else b"").dependencies,
         )
@@ -250,6 +257,13 @@ class RecordedDag:
         answer = self._client.ask(GetBlob(RunId(snapshot), FILES)) if snapshot else None
         return answer if isinstance(answer, bytes) else None
 
+    def _with_edited_modules(self, task: RecordedTask) -> RecordedTask:
+        """For `map_durable`. Its program cannot be loaded again, because it would submit the calls."""
+        code, changed = with_present_modules(task.code, Bundle(task.payload).roots) if task.code else (None, [])
+        modules = f"this has changed: {listed(changed)}" if changed else "no module has changed"
+        self._tell(f"since the run, {modules}; functions that the program itself defines are those of the run")
+        return dataclasses.replace(task, code=code, is_edited=True) if changed else task
+
     def _with_edited_code(self, task: RecordedTask) -> RecordedTask:
         edited, why_not = current_submission(self._client, self.run.record)
         old, dag = self._definition.spec, edited.dags.get(self.view.dag) if edited else None
@@ -282,7 +296,10 @@ class RecordedDag:
         if parents:
             self._tell(f"note: it gets the results of the run, although these tasks have changed: {listed(parents)}")
         self._edited = edited
-        (own,) = (each for each in dag.spec.tasks if each.name == task.defined_as)
+        before, own = (next(each for each in spec.tasks if each.name == task.defined_as) for spec in (old, dag.spec))
+        has_other_list = before.fingerprint.partition(OF_LISTS)[2] != own.fingerprint.partition(OF_LISTS)[2]
+        if isinstance(task.job, InstanceJob) and (has_other_list or "its lists" in change):
+            self._tell("note: its list has changed, but it gets the element of the run; a retry uses the new ones")
         return dataclasses.replace(
             task,
             job=replace(task.job, profile=dag.spec.profile_for(own.payload)),

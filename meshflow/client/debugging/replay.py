@@ -44,6 +44,7 @@ from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.dependencies import Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.resources import CPUS, amounts_of
+from meshflow.session.runs.results import unreadable
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import unpack_files
@@ -80,7 +81,8 @@ class Replay:
         if importer.active is not None:
             os.environ["PYTHONPATH"] = importer.active.python_path
         if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
-            bind_row(self.task, self._job, self._files)
+            with _reading_inputs():
+                bind_row(self.task, self._job, self._files)
         self._changed = _changed_files(recorded.used)
         if self._changed:
             reasons = [reason_of(each, now, *changed_entries(each, now)[:1]) for each, now in self._changed.items()]
@@ -98,7 +100,8 @@ class Replay:
 
     def arguments(self) -> tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]:
         """What the task and its callbacks get."""
-        data = input_of(self._job, self._job.name, self._files)
+        with _reading_inputs():
+            data = input_of(self._job, self._job.name, self._files)
         if isinstance(self.task, CallableStep):
             data = self.task.bind_inputs(data)
         return data, self._store, self._signal, self._context
@@ -165,6 +168,15 @@ class Replay:
 
     def _staged(self, data: MultiTaskData, files: StepFiles, report: str | None = None) -> AbstractContextManager[Any]:
         return self.stage(data).staged(files)
+
+
+@contextmanager
+def _reading_inputs() -> Iterator[None]:
+    """A value may need packages of its node that the script does not import."""
+    try:
+        yield
+    except ImportError as problem:
+        raise unreadable("an input of the task", problem) from None
 
 
 def _changed_files(used: Sequence[Dependency]) -> dict[Dependency, str]:

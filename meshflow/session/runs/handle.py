@@ -460,10 +460,10 @@ class RunHandle:
         """
         return self._client.plan_retry(self._client.load(self.id), arguments, **options)
 
-    def debug(self, task: str | None = None, *, same_code: bool = False, rerun_at_most_once: bool = False) -> Any:
+    def debug(self, task: str | int | None = None, *, same_code: bool = False, rerun_at_most_once: bool = False) -> Any:
         """Run one task or instance again in this process, with its inputs and its random numbers, and return its
-        result. None: the first that has failed. The code is loaded again as for `retry`, unless `same_code`. The run,
-        its data store, the cache and volumes do not change.
+        result. None: the first that has failed; a number: this call of `map_durable`. The code is loaded again as for
+        `retry`, unless `same_code`. The run, its data store, the cache and volumes do not change.
 
         Raises:
             NotFound, Ambiguous: there is no such task, it has not started, or an input is no longer stored.
@@ -471,7 +471,8 @@ class RunHandle:
             WorkflowError: the code cannot be loaded here.
             Whatever the task raises, with its traceback.
         """
-        return self._client._debug(self, task, same_code=same_code, rerun_at_most_once=rerun_at_most_once)
+        name = None if task is None else str(task)
+        return self._client._debug(self, name, same_code=same_code, rerun_at_most_once=rerun_at_most_once)
 
     def _pause(self, at: float | None) -> bool:
         accepted = self._client.ask(PauseRun(self.id, at)) is True

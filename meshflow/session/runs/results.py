@@ -53,6 +53,14 @@ class RunFailed(MeshflowError):
     """A run did not complete, so the requested result is missing or incomplete."""
 
 
+def unreadable(subject: str, problem: Exception) -> MeshflowError:
+    """The error for a value whose unpickling has raised another one."""
+    text = f"{subject} cannot be read here: {type(problem).__name__}: {problem}"
+    if isinstance(problem, ModuleNotFoundError) and problem.name:
+        text += f"; install {problem.name.partition('.')[0]!r} here, as on the node that has made it"
+    return MeshflowError(text)
+
+
 def failure_of(view: RunView) -> RunFailed:
     """The end of a run that did not complete, with the reason."""
     why = view.reason.partition("\n")[0]

@@ -18,7 +18,7 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.exports import format_of
 from meshflow.session.runs.handle import RunHandle
-from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
+from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester, unreadable
 from meshflow.session.runs.rows import ROW_FORMATS
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
@@ -56,7 +56,7 @@ def load_result(run: RunHandle, task: str = "") -> Any:
     except MeshflowError:
         raise
     except Exception as problem:  # Unpickling runs code of users, which may raise anything.
-        raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
+        raise unreadable("the result", problem) from None
 
 
 def _has_calls(run: RunHandle, *, is_awaited: bool) -> bool:
@@ -292,7 +292,7 @@ class _Loader:
         try:
             data = load_data(pickle)
         except Exception as problem:  # As in `load_result`.
-            raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
+            raise unreadable("the result", problem) from None
         value = value_of(data) if list(data) else None
         if value is not None and (value is not data or without_files(data) or find_outputs(data, ALL)[0]):
             return data

@@ -11,7 +11,7 @@ from meshflow.protocol.graph import Tasks
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.runs.durable import has_calls, read_calls
 from meshflow.session.runs.exports import as_array
-from meshflow.session.runs.results import result_readers, save_requester
+from meshflow.session.runs.results import result_readers, save_requester, unreadable
 from meshflow.views.references import Ambiguous, NotFound
 from meshflow.views.rows import Row, flat, for_people, rows_of, with_problem
 
@@ -80,7 +80,7 @@ def read_rows(client: "Session", view: "RunView", dag: "DagView", task: "TaskVie
         try:
             return row._replace(value=returned_by(load_data(pickle)))
         except Exception as problem:  # Unpickling runs code of users, which may raise anything.
-            return with_problem(row, f"the result cannot be read here: {type(problem).__name__}: {problem}")
+            return with_problem(row, str(unreadable("the result", problem)))
 
     return map(with_value, rows)
 
