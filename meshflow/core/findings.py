@@ -491,7 +491,10 @@ def _folder(path: str, sites: Sequence[Site], *, is_named: bool) -> Iterator[Fin
     readers = [site for state, site in states if not state.problem and site.contacts]
     views = _grouped((tuple(mark in site.contacts.marks for mark in marks), site) for site in readers if site.contacts)
     if len(views) > 1:
-        groups = listed(f"one on {_names(group)}" for group in views.values())
+        groups = listed(  # Nodes that see no mark have written none, so they may not share theirs either.
+            f"{'one' if any(seen) or len(group) == 1 else 'one or more'} on {_names(group)}"
+            for seen, group in views.items()
+        )
         yield Finding("folder_not_shared", f"{path} is not shared: there is {groups}", mount)
     elif marks and (barred := [site for state, site in states if site.runs_tasks and not state.mark + state.problem]):
         text = f"{_names(barred)} may not write to {path}, as others may"

@@ -214,6 +214,13 @@ def test_folder_is_shared_if_all_see_the_same_marks() -> None:
     assert codes(seeing("a", "a", queues=("beam",)), seeing("b", "b"), uses=local) == []
 
 
+def test_folders_without_a_mark_are_not_called_one() -> None:
+    writer = node("a", member("a"), ("a",), folders={"/data": Folder("a")})
+    barred = [node(name, member(name), (), folders={"/data": Folder()}) for name in "bc"]
+    (finding,) = judge([writer, *barred], folders=["/data"])
+    assert finding.text.endswith("there is one on node a and one or more on node b and node c")
+
+
 def test_volume_that_is_gone_everywhere_is_no_finding() -> None:
     gone, uses = node("a", folders={"/data": Folder(problem="gone", exists=False)}), [Use("w", "task", folder="/data")]
     assert codes(gone, uses=uses) == []
