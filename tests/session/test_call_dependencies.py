@@ -200,8 +200,17 @@ def test_error_of_gather_names_its_key_in_a_dictionary(calls: Calls, sender: Fak
     good, bad = submit(calls, 1), submit(calls, 2)
     settle(sender.made[0], True, 1)
     settle(sender.made[1], False, ValueError("no peak"))
-    with pytest.raises(ValueError, match=r"no peak\ngathered at index 1 of 2 calls \(key S41\): "):
-        gather({"S40": good, "S41": bad})
+    with pytest.raises(ValueError, match=r"no peak\ngathered at index 1 of 2 calls, at \[S41\]\[1\]: "):
+        gather({"S40": [], "S41": [good, bad]})
+
+
+def test_error_names_the_call_from_which_it_was_passed_on(calls: Calls, sender: FakeSender) -> None:
+    bad = submit(calls, "S41")
+    last = submit(calls, submit(calls, [bad]))
+    settle(sender.made[0], False, ValueError("no peak"))
+    with pytest.raises(ValueError, match="no peak") as raised:
+        gather([last])
+    assert raised.value.__notes__ == [f"raised by {bad.call.function.name}(S41), on which other calls depend"]
 
 
 def test_gather_raises_the_stop_iteration_of_a_call(calls: Calls, sender: FakeSender) -> None:

@@ -25,6 +25,7 @@ from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.pickling.kept_value import KeptValue
 from meshflow.protocol.structs import replace
+from meshflow.session.calls.failed_call import name_source
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed, settle
 
@@ -166,7 +167,8 @@ def _resume(deferred: DeferredCall, send: Callable[[], None], failed: Any) -> No
         elif failed.cancelled():
             future.cancel()
         else:
-            settle(deferred.call, False, failed.exception())
+            name_source(error := failed.exception(), failed)
+            settle(deferred.call, False, error)
     except Exception as problem:  # A result cannot be pickled, or the client is closed.
         settle(deferred.call, False, problem)
     finally:
