@@ -5,6 +5,7 @@ Each test lists every offence as `file:line: what is wrong`, so that one run sho
 
 import ast
 import builtins
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -432,5 +433,17 @@ def test_no_function_is_too_long() -> None:
             count = (node.end_lineno or node.lineno) - node.lineno + 1
             if count > MAX_FUNCTION_LINES:
                 yield f"{module.at(node)}: {node.name} has {count} lines, more than {MAX_FUNCTION_LINES}"
+
+    check(rule)
+
+
+def test_no_group_of_a_regular_expression_is_repeated_possessively() -> None:
+    """Python before 3.11.5, which Debian 12 has, matches them wrongly (gh-106052)."""
+
+    def rule(module: Module) -> Iterator[str]:
+        for node in module.nodes:
+            is_text = isinstance(node, ast.Constant) and isinstance(node.value, str | bytes)
+            if is_text and re.search(r"(?<!\\)\)([*+?]|\{[\d,]+\})\+", repr(node.value)):
+                yield f"{module.at(node)}: write (?>(...)*) in place of (...)*+"
 
     check(rule)

@@ -22,7 +22,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 _NUMBER = re.compile(
-    r"(?<![^\W_])[-+]?\.?\d++(?:\.\d++|(?:[,:/]\d++){1,2}+)?+\.?(?:[eE][-+]?\d++)?+"
+    r"(?<![^\W_])[-+]?\.?\d++(?>\.\d++|(?:[,:/]\d++){1,2}|)\.?(?>[eE][-+]?\d++|)"
     r"(?:%| (?:s|min|h|bytes|[KMG]iB)\b)?(?![^\W_])"
 )
 _WORD = re.compile(rf"(?:{_NUMBER.pattern}|\S)+ *|\s")

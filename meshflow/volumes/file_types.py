@@ -22,7 +22,7 @@ PLAIN = "bytes"
 """The type of a file without a known type."""
 
 _ENCODING_HINT = ", or name its code page, such as cp1252, cp1250, cp850 or cp932: load_file(file, encoding=...)"
-_WIDE_LINE = re.compile(rb"[ -~]\0+[\r\n]\0|\0[ -~]\0+[\r\n]|\A(?:(?:\0[\t -~]){2,}+|(?:[\t -~]\0){4,}+)\Z")
+_WIDE_LINE = re.compile(rb"[ -~]\0+[\r\n]\0|\0[ -~]\0+[\r\n]|\A(?:(?>(?:\0[\t -~]){2,})|(?>(?:[\t -~]\0){4,}))\Z")
 """The end of a line in UTF-16, or its only line. Without a byte order mark, such a text may be valid UTF-8 too."""
 
 
