@@ -173,9 +173,10 @@ def _fields(name: str, cells: Sequence[object]) -> list[_Field]:
     try:
         if not is_secret_name(name) and all(sample := [_record(cell) for cell in _sample(cells)]):
             records = [_record(cell) for cell in cells]
+            keys = dict.fromkeys(key for record in sample for key in islice(record, _MAX_COMPARED))
             return [
                 _Field(str(key), _column(sample, key), partial(_column, records, key))
-                for key in islice(sample[0], _MAX_COMPARED)
+                for key in islice(keys, _MAX_COMPARED)
             ]
     except Exception:
         pass

@@ -100,3 +100,7 @@ def test_labels_have_the_fields_that_tell_rows_apart(samples: int) -> None:
 def test_own_label_is_kept_if_earlier_ones_are_the_same() -> None:
     earlier = [f"sample=S1 note={'x' * 45}"] * 2
     assert labels_after(earlier, ["contig=1", "contig=2"]) == ["contig=1 sample=S1 …", "contig=2 sample=S1 …"]
+
+
+def test_a_field_that_only_some_rows_have_tells_them_apart() -> None:
+    assert len(set(labels_of({"settings": [{"lr": 0.01}, {"lr": 5}, {"lr": 0.01, "warm": True}]}))) == 3
