@@ -60,7 +60,11 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
             return _examine(error, replay, tell, opens_debugger=not profile)
         shown = reprlib.Repr()
         shown.maxstring = shown.maxother = 500
+        shown.maxdict = shown.maxlist = shown.maxtuple = 20
+        shown.maxlevel = 2
         tell(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
+        if recorded.failed_on:
+            tell(f"note: it has failed in the run with the same code, so look at what differs on {recorded.failed_on}")
     return ExitCode.OK
 
 

@@ -556,8 +556,45 @@ def test_no_result_is_saved_and_the_elements_of_a_loop_are_not_mixed(calm: RealM
     assert "saves nothing" in typing(calm, "", "debug", run.id, "note_2")[1]
     assert len(saved_results("samples", client=calm.client())) == 2
     calm.write("samples.py", edited.replace('[("a"', '[("new", 7), ("a"'))
+    with pytest.raises(UsageError, match="no task 'note_2' with the inputs"):
+        run.debug("note_2")
+    calm.write("samples.py", edited.replace('("b", 2)', '("c", 3)'))
     with pytest.raises(UsageError, match="would not fit together"):
         run.debug("note_2")
+
+
+TEXTS = """
+from meshflow import task, workflow
+
+@task
+def read(text):
+    return float(text)
+
+@workflow
+def texts():
+    return [read(text) for text in [*map(str, range(COUNT)), "oops"]]
+"""
+
+
+def test_an_edited_task_of_a_loop_keeps_its_element_when_another_is_added(calm: RealMesh) -> None:
+    edited = TEXTS.replace("float(text)", "text * 2").replace("[*map", "['new', *map")
+    run = failed(calm, "texts", TEXTS.replace("COUNT", "1"))
+    calm.write("texts.py", edited.replace("COUNT", "1"))
+    assert run.debug() == "oopsoops"
+    run = failed(calm, "texts", TEXTS.replace("COUNT", "130"))
+    calm.write("texts.py", edited.replace("COUNT", "130"))
+    with pytest.raises(UsageError, match="another element"):
+        run.debug()
+
+
+def test_it_names_the_variables_that_the_node_had_not(calm: RealMesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    script = ROWS.replace("assert c > 0", "return __import__('os').environ['CALIBRATION']")
+    run = failed(calm, "rows", script)
+    assert "variable" not in typing(calm, "q\n", "debug", run.id)[1]
+    monkeypatch.setitem(calm.environment, "CALIBRATION", "/data/cal")
+    code, output = typing(calm, "", "debug", run.id)
+    assert (code, "other values here than on its node: CALIBRATION" in output) == (0, True), output
+    assert "it has failed in the run with the same code" in output
 
 
 def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:
@@ -697,4 +734,5 @@ def test_new_file_does_not_change_the_argument_in_silence(calm: RealMesh, tmp_pa
     with pytest.raises(ValueError, match="bad"):
         asyncio.run(in_notebook())
     calm.write("loop.py", script.replace("sleep(0)", "sleep(0.001)"))
-    assert re.search(r"since the run, the task has changed: .*argument", typing(calm, "", "debug", run.id, "one_2")[1])
+    code, output = typing(calm, "", "debug", run.id, "one_2")
+    assert (code, bool(re.search(r"it is now named 'one_3'.*ValueError.*bad", output, re.DOTALL))) == (3, True), output

@@ -1,6 +1,7 @@
 """What a run has kept of one of its tasks: its inputs and its code. This only reads from the store."""
 
 import dataclasses
+import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -8,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from meshflow.client.program_values import ARGUMENT
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
 from meshflow.core.retry.changes import CHANGED, align_fingerprints, changes
@@ -23,7 +25,7 @@ from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
-from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
@@ -141,6 +143,8 @@ class RecordedTask:
     """Whether the code was loaded again."""
     is_at_most_once: bool
     reason: str
+    failed_on: str
+    """The node on which it has failed with this very code; empty: none."""
     label: str
     """Its input, if it is a row of a map."""
     attempt_name: str
@@ -221,6 +225,7 @@ class RecordedDag:
             is_edited=False,
             is_at_most_once=shape.at_most_once,
             reason=self.view.tasks[place].reason,
+            failed_on=self.view.tasks[place].node if self.view.tasks[place].state is State.FAILED else "",
             label=self.view.tasks[place].label,
             attempt_name=self._attempt_name(place),
             used=decode(fold.ends[place].dependencies if place in fold.ends else b"").dependencies,
@@ -262,7 +267,7 @@ class RecordedDag:
         code, changed = with_present_modules(task.code, Bundle(task.payload).roots) if task.code else (None, [])
         modules = f"this has changed: {listed(changed)}" if changed else "no module has changed"
         self._tell(f"since the run, {modules}; functions that the program itself defines are those of the run")
-        return dataclasses.replace(task, code=code, is_edited=True) if changed else task
+        return dataclasses.replace(task, code=code, is_edited=True, failed_on="") if changed else task
 
     def _with_edited_code(self, task: RecordedTask) -> RecordedTask:
         edited, why_not = current_submission(self._client, self.run.record)
@@ -278,30 +283,38 @@ class RecordedDag:
             return task  # Nothing was edited, and loading the file does not repeat what its program has set.
         advice = f"use --same-code (in Python same_code=True), or first: meshflow retry {self.run.id}"
         wiring = _wiring(old, task.defined_as)
-        if dag is None or wiring is None or _wiring(dag.spec, task.defined_as) != wiring:
+        name = task.defined_as if dag is None else _name_in_loop(old, dag.spec, task.defined_as)
+        if not name:
+            raise UsageError(f"the loop of task {task.name!r} has changed, so it may get another element; {advice}")
+        if dag is None or wiring is None or _wiring(dag.spec, name) != wiring:
             raise UsageError(
                 f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; {advice}"
             )
         changed = _changes(old, dag.spec)
         change, parents = changed.get(task.defined_as, ""), sorted(wiring[1] & changed.keys())
-        if parents and "argument " in change:  # In a loop, they may be those of another element.
+        if parents and (ARGUMENT in change or name != task.defined_as):  # They may be those of another element.
             raise UsageError(
                 f"since the run, task {task.defined_as!r} has {change}, and {listed(parents)} before it has "
                 f"changed too, so its inputs would not fit together; {advice}"
             )
-        if change:
+        if name != task.defined_as:
+            self._tell(f"since the run, the task has changed, and with its arguments it is now named {name!r}")
+        elif change:
             self._tell(f"since the run, the task has {change}")
         if change and is_of_program:
             self._tell("note: what the program has set below `if __name__ == '__main__'` may be missing")
         if parents:
             self._tell(f"note: it gets the results of the run, although these tasks have changed: {listed(parents)}")
         self._edited = edited
-        before, own = (next(each for each in spec.tasks if each.name == task.defined_as) for spec in (old, dag.spec))
+        is_same = not change and edited.snapshot is not None and edited.snapshot.name == self.run.record.snapshot
+        before, own = _task_named(old, task.defined_as), _task_named(dag.spec, name)
         has_other_list = before.fingerprint.partition(OF_LISTS)[2] != own.fingerprint.partition(OF_LISTS)[2]
         if isinstance(task.job, InstanceJob) and (has_other_list or "its lists" in change):
             self._tell("note: its list has changed, but it gets the element of the run; a retry uses the new ones")
         return dataclasses.replace(
             task,
+            defined_as=name,
+            failed_on=task.failed_on if is_same else "",
             job=replace(task.job, profile=dag.spec.profile_for(own.payload)),
             payload=dag.payloads[own.payload],
             code=edited.snapshot.pack()[0] if edited.snapshot else None,
@@ -327,9 +340,35 @@ def _packages_of_process(fold: _Fold, place: int) -> set[Dependency]:
 
 def _is_renumbered(old: DagSpec, new: DagSpec, name: str) -> bool:
     """The names of tasks in a loop shift when an element is added, as when a new file has arrived."""
-    (own,) = (each for each in old.tasks if each.name == name)
+    own = _task_named(old, name)
     names = [each.name for each in new.tasks if own.fingerprint and each.fingerprint == own.fingerprint]
     return bool(names) and name not in names
+
+
+def _name_in_loop(old: DagSpec, new: DagSpec, name: str) -> str:
+    """The same if the code has changed too: the name of the call that has the task's arguments now, or else its own.
+    Empty: the loop has another length, and its arguments are not known."""
+    before, now = ([each for each in spec.tasks if _stem(each.name) == _stem(name)] for spec in (old, new))
+    arguments = _arguments(old, _task_named(old, name))
+    same = [each.name for each in now if _arguments(new, each) == arguments]
+    if arguments is not None and same:
+        return name if name in same else same[0]
+    is_known = arguments is not None and all(_arguments(new, each) is not None for each in now)
+    return name if is_known or len(before) == len(now) or not now else ""
+
+
+def _stem(name: str) -> str:
+    return re.sub(r"_\d+$", "", name)
+
+
+def _arguments(spec: DagSpec, task: TaskSpec) -> dict[str, str] | None:
+    """Their digests; None: they were not noted, as in a large dag."""
+    ingredients = (spec.ingredients or {}).get(task.fingerprint)
+    return {name: each for name, each in ingredients.items() if name.startswith(ARGUMENT)} if ingredients else None
+
+
+def _task_named(spec: DagSpec, name: str) -> TaskSpec:
+    return next(each for each in spec.tasks if each.name == name)
 
 
 def _changes(old: DagSpec, new: DagSpec) -> dict[str, str]:

@@ -23,6 +23,7 @@ from typing import Any
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
 from meshflow.dependencies.check import differences, own_view
+from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.errors import UsageError, WorkflowImportError
@@ -87,6 +88,9 @@ class Replay:
         if self._changed:
             reasons = [reason_of(each, now, *changed_entries(each, now)[:1]) for each, now in self._changed.items()]
             caller.tell(f"warning: not all files are as they were in the run: {listed(sorted(set(reasons)))}")
+        variables = [each for each in recorded.used if each.kind is Kind.VARIABLE]
+        if names := sorted({each.name for each in variables if each.state != variable_state(each.name)}):
+            caller.tell(f"warning: environment variables have other values here than on its node: {listed(names)}")
         if versions := Versions().differences(each for each in recorded.used if not each.detail):
             caller.tell(f"warning: in the run, the task had other versions: {listed(sorted(versions.values()))}")
         random_streams.seed_from_attempt()
