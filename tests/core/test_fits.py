@@ -84,6 +84,38 @@ def test_user_is_told_before_work_goes_to_a_node_that_was_avoided() -> None:
     assert ["no node fits better" in note for note in owner.fits.notes] == [False, True]
 
 
+@pytest.mark.parametrize("misfit", [OTHER, LACKING])
+def test_work_waits_a_minute_for_a_better_node_that_has_had_some(misfit) -> None:
+    owner = Owner()
+    ann, bob = owner.members
+    owner.sends(BOB)
+    owner.hears(ANN, misfit)
+    owner.dispatcher.set_members([ann, replace(bob, is_draining=True)])
+    owner.fits.flush(0.0)
+    owner.fits.flush(100.0)
+    assert owner.takers() == []
+    owner.dispatcher.set_members([ann])
+    owner.fits.flush(200.0)
+    assert (owner.takers(), owner.fits.notes[-1].startswith("node bob has left")) == ([], True)
+    owner.dispatcher.set_members([ann, replace(member(ME), build=BUILD)])
+    assert owner.takers() == [ME]
+    owner.dispatcher.set_members([ann])
+    owner.fits.flush(259.0)
+    assert (owner.takers(), owner.fits.deadline()) == ([], 260.0)
+    owner.fits.flush(260.0)
+    assert owner.takers() == [ANN]
+
+
+def test_code_waits_for_the_only_node_that_has_loaded_it() -> None:
+    owner = Owner()
+    owner.sends(BOB)
+    owner.dispatcher.set_members(owner.members[:1])
+    assert not owner.fits.hand_back(ANN, ("task", ""), "other", "ImportError: x", b"another profile")
+    assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x", PROFILE)
+    assert (owner.takers(), owner.fits.flush(0.0), owner.fits.flush(60.0), owner.takers()) == ([], [], [], [ANN])
+    assert not owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x", PROFILE)
+
+
 def test_run_that_fits_nowhere_keeps_to_one_kind_of_node() -> None:
     owner = Owner(*(replace(member(each), build=BUILD, name=each) for each in (ANN, BOB, ME)))
     for node, version in ((ANN, "3.1"), (BOB, "1.0"), (ME, "3.1")):

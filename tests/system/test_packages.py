@@ -7,6 +7,7 @@ import subprocess
 import sys
 import venv
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -184,6 +185,26 @@ def test_work_avoids_nodes_that_differ_and_says_so_once(mesh: RealMesh, way: str
     assert f"{mesh.folder}/newer/bin/python -m pip install gauge==2.2.7" in said
     if way == "tasks":
         assert "node newer has gauge 3.1.4 instead of 2.2.7" in mesh.cli("explain").stdout
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_work_waits_while_the_only_node_that_fits_restarts(mesh: RealMesh, way: str) -> None:
+    start(mesh, first={"gauge": "3.1.4"})
+    mesh.command[0] = python_with(mesh.folder / "fitting", gauge="2.2.7")
+    mesh.start("fitting", ["task"], 1)
+    mesh.await_ready("fitting")
+    mesh.await_nodes(2)
+    began, gate = mesh.work / "began", mesh.work / "gate"
+    inside = f"Path({str(began)!r}).touch()\n    while not Path({str(gate)!r}).exists(): time.sleep(0.02)"
+    program = ELSEWHERE + VERSIONS.format(top="import gauge; from pathlib import Path", inside=inside)
+    with ThreadPoolExecutor() as threads:
+        outcome = threads.submit(run, mesh, mesh.command[0], program, way)
+        eventually(began.exists, "a task has begun")
+        mesh.kill("fitting")
+        gate.touch()
+        mesh.await_nodes(1)
+        mesh.start("fitting", ["task"], 1)
+        assert outcome.result()[0] == ["2.2.7"]
 
 
 @pytest.mark.parametrize("way", WAYS)

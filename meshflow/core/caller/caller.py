@@ -500,6 +500,8 @@ class Caller:
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         own_at = min(self._ask_at(), self._report_at, self._waiting.due_at)
+        if self.fits.is_restricted and not self.is_idle:
+            own_at = min(own_at, self.fits.deadline())
         return min(self._dispatcher.deadline(), self._leases.deadline(), own_at)
 
     def _ask_at(self) -> float:

@@ -233,7 +233,7 @@ class WaitingCalls:
     def hand_back(self, node: NodeId, function: Function, reason: str) -> bool:
         """As `Fits.hand_back`."""
         line = self._place_queue(function), function.needs
-        return function in self._lines and self.fits.hand_back(node, line, function.digest, reason)
+        return function in self._lines and self.fits.hand_back(node, line, function.digest, reason, function.profile)
 
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;

@@ -234,7 +234,8 @@ class Dispatcher:
             members = [_with_permanent_queues(member) for member in members]
         given, members = members, _sparing_ailing(members) if ailing_count else members
         for name, grades in self._restricted.items():
-            members = _with_restricted_queue(members, name, grades)
+            self._restricted[name] = grades.among(self._records)
+            members = _with_restricted_queue(members, name, self._restricted[name])
         self.with_needs.set_members([old if old.ailment else new for old, new in zip(given, members, strict=True)])
         before = self._queues
         self._queues = {member.id: () if member.is_draining else member.queues for member in members}
@@ -273,6 +274,10 @@ class Dispatcher:
     def name(self, member: NodeId) -> str:
         """The name of a node."""
         return self._records[member].name if member in self._records else member
+
+    def is_member(self, member: NodeId) -> bool:
+        """Whether a node is among the living ones."""
+        return member in self._records
 
     def is_well(self, member: NodeId) -> bool:
         """Whether a node is alive and has no ailment, and there is no common one (invariant 6)."""

@@ -8,7 +8,9 @@ Invariants:
 2. If no node fits, the least bad ones get the jobs. So work is never held up for good, and fails only where no better
    node is left. Of nodes with other versions, only one kind counts, so that a map does not mix their results.
 3. Nodes are asked again every `_AGAIN_S`, because somebody may have mended them.
-4. Each note is given once, and before a job is sent to a node that does not fit.
+4. Work does not go from a node that has had some to a worse one, until the first has been gone for `_RETURN_S`. So the
+   restart of a node neither fails a run nor mixes versions in it.
+5. Each note is given once, and before a job is sent to a node that does not fit.
 """
 
 import math
@@ -28,6 +30,7 @@ from meshflow.protocol.software import AskFit, Fit, FitAnswer, Grade
 K = TypeVar("K")
 
 _AGAIN_S = 30.0
+_RETURN_S = 60.0
 
 _MAX_CODES = _MAX_LINES = 16
 
@@ -66,6 +69,10 @@ class Fits:
         """The nodes that have got jobs although they differ, and how."""
         self._chosen: dict[bytes, str] = {}
         """The `Fit.versions` of the first of these nodes."""
+        self._used: dict[bytes, dict[NodeId, str]] = {}
+        """The nodes that have got jobs of each profile, with their names."""
+        self._awaited_until: dict[NodeId, float] = {}
+        """For those of them that are gone."""
         self._told: dict[str, None] = {}
 
     @property
@@ -97,6 +104,8 @@ class Fits:
         if line not in (sent := self._sent.setdefault(profile, {})) and len(sent) < _MAX_LINES:
             sent[line] = None
             self._profiles[profile_key(profile)] = profile
+        if node not in (used := self._used.setdefault(profile, {})):
+            used[node] = self._dispatcher.name(node)
         if profile not in self._fits or (fit := self._fits[profile].get(node)) is None or fit.grade < Grade.OTHER:
             return Grade.OTHER
         if self._forced.get(node) != fit.differences:
@@ -123,11 +132,12 @@ class Fits:
             if profile not in self._ask_at or all(each in fits for each in nodes):
                 self._tell(profile, nodes, self._chosen.get(profile, ""))
 
-    def hand_back(self, node: NodeId, line: Line, code: str, reason: str) -> bool:
-        """A node could not load some code. Returns whether another one is left to try it."""
+    def hand_back(self, node: NodeId, line: Line, code: str, reason: str, profile: bytes = b"") -> bool:
+        """A node could not load some code. Returns whether another one is left to try it, or is awaited."""
         code = self._shared(code)
         failed = self._unloadable.get(code, {})
-        if all(each == node or each in failed for each in self._dispatcher.able(*line)):
+        gone = (each for each in self._used.get(profile, ()) if not self._dispatcher.is_member(each))
+        if all(each == node or each in failed for each in (*self._dispatcher.able(*line), *gone)):
             return False
         if node in failed:
             return True
@@ -141,6 +151,7 @@ class Fits:
 
     def flush(self, now: float) -> list[Effect]:
         """The questions that are due."""
+        self._await_gone(now)
         due = [profile for profile, at in self._ask_at.items() if now >= at]
         self._ask_at.update(dict.fromkeys(due, now + _AGAIN_S))
         asked = [(node, profile) for profile in due for node in self._comparing(self._sent[profile])]
@@ -148,11 +159,27 @@ class Fits:
 
     def deadline(self) -> float:
         """When `flush` is next due."""
-        return min(self._ask_at.values(), default=math.inf)
+        return min((*self._ask_at.values(), *self._awaited_until.values()), default=math.inf)
 
     def close(self) -> None:
         """No job waits any more."""
         self._dispatcher.release(self._queues.values())
+
+    def _await_gone(self, now: float) -> None:
+        """Invariant 4."""
+        is_member = self._dispatcher.is_member
+        gone = {node: name for used in self._used.values() for node, name in used.items() if not is_member(node)}
+        self._awaited_until = {node: self._awaited_until.get(node, now + _RETURN_S) for node in gone}
+        if over := [node for node, until in self._awaited_until.items() if now >= until]:
+            for node in over:
+                del self._awaited_until[node]
+                for used in self._used.values():
+                    used.pop(node, None)
+            for kind in [*self._queues]:
+                self._restrict(kind)
+        elif gone and any(not self._dispatcher.serving(queue) for queue in self._queues.values()):
+            text = "node {} has left; before it runs on a node that fits less, the work waits {:g} s for a better one"
+            self._note({name: text.format(name, _RETURN_S) for name in gone.values()})
 
     def _shared(self, code: str) -> str:
         """After many, all further codes count as one, because each has a queue."""
@@ -167,7 +194,8 @@ class Fits:
         grades = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
         grades |= dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
         key = f"{self._run} {profile_key(profile)} {code} {avoided}"
-        self._queues[kind] = self._dispatcher.restrict(queue, key, Grades(grades, avoided))
+        used = self._used.setdefault(profile, {})
+        self._queues[kind] = self._dispatcher.restrict(queue, key, Grades(grades, avoided, used))
 
     def _tell(self, profile: bytes, nodes: Iterable[NodeId], chosen: str) -> None:
         fits = self._fits[profile]

@@ -1,6 +1,7 @@
 """Queues that only those nodes serve whose packages fit best (`fits.py`), and that have not failed their jobs."""
 
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from meshflow.ids import NodeId
@@ -17,6 +18,19 @@ class Grades(NamedTuple):
     fits: Mapping[NodeId, float]
     """For the nodes that are known not to fit."""
     avoided: Avoided = ()
+    used: Collection[NodeId] = ()
+    """The nodes that have had such jobs. It may grow."""
+    worst: float = math.inf
+    """Nodes that fit less do not serve, even if no other is left."""
+
+    def of(self, node: NodeId) -> float:
+        """The grade of a node. One that differs a little is as good as one that fits."""
+        return max(self.fits.get(node, 0), Grade.NEAR)
+
+    def among(self, members: Mapping[NodeId, Member]) -> "Grades":
+        """For these members: no node takes the place of a better one that has been used, and is gone or leaving."""
+        away = [node for node in self.used if node not in members or members[node].is_draining]
+        return self._replace(worst=min(map(self.of, away), default=math.inf))
 
 
 _MARK = " (on nodes that fit) "
@@ -33,11 +47,12 @@ def unrestricted(queue: str) -> str:
 
 
 def best_of(members: Sequence[Member], grades: Grades) -> list[Member]:
-    """A node that differs a little is as good as one that fits. One that cannot compare may differ."""
+    """A node that cannot compare may differ."""
+    members = [each for each in members if grades.of(each.id) <= grades.worst]
     penalties = dict(grades.avoided)
     known = [
         (
-            max(grades.fits.get(each.id, 0), Grade.OTHER if each.is_older else Grade.NEAR),
+            max(grades.of(each.id), Grade.OTHER if each.is_older else 0),
             penalties.get(each.id, 0) + penalties.get(each.host, 0),
         )
         for each in members

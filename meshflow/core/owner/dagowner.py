@@ -440,7 +440,7 @@ class DagOwner:
         if report.is_unloadable and self.fold.stop is Stop.NONE:
             spec = self.fold.tasks.shapes[attempt.task]
             line = self._queue_of(attempt.task), self.fold.needs.of(attempt.task, spec)
-            if self.fits.hand_back(sender, line, spec.payload, report.reason):
+            if self.fits.hand_back(sender, line, spec.payload, report.reason, self.fold.profile_of(spec)):
                 return self._returned(sender, Returned(attempt))
         self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.
