@@ -127,8 +127,9 @@ class SentFiles:
         key = _key(piece)
         last = self._files.get(key)
         if last is not None:
-            offset = self._offsets[last][key]
-            if self.map(last).find(piece, offset, offset + len(piece)) == offset:
+            offset, content = self._offsets[last][key], self.map(last)
+            end = offset + len(piece) - 1  # Before Python 3.11.5, `find` reads a byte beyond its range (gh-105235).
+            if content[end] == piece[-1] and content.find(memoryview(piece)[:-1], offset, end) == offset:
                 yield last, offset
 
 

@@ -10,6 +10,7 @@ import re
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from typing import BinaryIO
 
 from meshflow.volumes import hdf5_links
@@ -47,10 +48,9 @@ class Search:
                 return self._is_in_data(content)
 
     def _is_in_data(self, content: bytes | mmap.mmap) -> bool:
-        at = -1
-        for _ in range(_MAX_MENTIONS):
-            if (at := content.find(self._name, at + 1)) < 0:
-                break
+        # Not `find`, which reads beyond the end of a mapping before Python 3.11.5 (gh-105235).
+        for mention in islice(re.finditer(re.escape(self._name), content), _MAX_MENTIONS):
+            at = mention.start()
             line = content[max(0, at - _MAX_LINE_BYTES) : at].rpartition(b"\n")[2]
             if not _REMARK.match(line):
                 return True

@@ -1,6 +1,7 @@
 """What many calls are given is in memory once, and each gets what it was given."""
 
 import gc
+import mmap
 import os
 from typing import Any
 
@@ -8,9 +9,10 @@ import pytest
 
 from meshflow.packing.calls import Callee, dump_arguments, dump_function, load_results
 from meshflow.pickling import buffers
+from meshflow.pickling.buffer_reuse import SentFiles
 from meshflow.pickling.buffers import LARGE_BYTES, BorrowedValue, load
 from meshflow.pickling.kept_value import KeptValue
-from meshflow.system.memory_file import MemoryFile
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 numpy = pytest.importorskip("numpy")
 
@@ -117,3 +119,20 @@ def test_a_file_that_is_being_closed_is_not_shared(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(os, "close", submit_meanwhile)
     first.clear()
     assert arguments(later[0].flatten())[0].all()
+
+
+def test_no_search_reaches_the_end_of_a_mapping(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python before 3.11.5 would read one byte more, and crash."""
+    ends = []
+
+    class Mapping(mmap.mmap):
+        def find(self, piece, start, end):
+            ends.append(len(self) - end)
+            return super().find(piece, start, end)
+
+    monkeypatch.setattr(mmap, "mmap", Mapping)
+    value, files = bytes(LARGE), SentFiles(1)
+    files.add(file := write_memory_file([value]), [value])
+    assert files.find([value]) == {id(value): (file, 0)}
+    assert files.find([value[:-1] + b"x"]) == {}
+    assert ends == [1]
