@@ -74,6 +74,14 @@ def test_a_task_that_fails_anywhere_has_each_attempt_on_another_host_and_blames_
     assert ([*starts(cluster).values()], problems(cluster, nodes)) == ([1] * hosts, [])
 
 
+def test_rows_find_the_only_host_that_has_their_files():
+    cluster, (_, *bad) = mesh(4)
+    run = submit(cluster, 40, Program(0.05))
+    for node in bad:
+        cluster.nodes[node].life.error = NO_FOLDER
+    assert end_of(cluster, run) is State.COMPLETED
+
+
 def test_second_opinion_does_not_hide_the_first_error():
     cluster, nodes = mesh(2)
     errors = NO_FOLDER, "StepFailed: exit code 127; its last lines:\nsh: 1: sortt: not found"

@@ -5,7 +5,8 @@ Invariants:
 2. A node is *barred* from a kind of task if it has failed several in a row, and others complete them. It is barred from
    the whole run if this happens with several kinds. This ends when it completes one, or they fail elsewhere too.
 3. A failure is *excused*, and costs no retry, if the host is a likely cause and the task can go to another one: the
-   node is barred, or it is the task's first failure and the operating system has refused something.
+   node is barred, or the operating system has refused something. This must be the task's first failure, unless its
+   hosts have completed none of its kind, and another one has, or runs one and has refused none.
 4. Avoiding never holds a task up for good: among nodes that are all avoided, the least bad ones get it.
 """
 
@@ -36,6 +37,7 @@ _REFUSALS = (
     *("Read-only file system", "Input/output error", "Stale file handle", "Transport endpoint is not connected"),
     *("Network is unreachable", "Illegal instruction", "SIGILL", ": not found", "command not found", "exit status 127"),
     *("FileNotFoundError", "PermissionError", "VolumeFailed", "no file on volume", "there is no file"),
+    *("a notebook needs the extra", "this node has no kernel"),
 )
 """What the operating system or a volume says if a host lacks something that others may have."""
 
@@ -81,6 +83,8 @@ class Setbacks:
         self._barred: dict[str, dict[NodeId, None]] = {}
         self._proven: dict[tuple[str, NodeId], None] = {}
         """The kinds that each node has completed."""
+        self._refusing: dict[str, dict[NodeId, None]] = {}
+        """By kind, the nodes that have refused something to such a task, and have completed none."""
         self._queues: dict[Avoided, None] = {}
         self._told: dict[tuple[str, NodeId], None] = {}
 
@@ -95,6 +99,8 @@ class Setbacks:
         penalties = dict(barred)
         for node in self._tried.get(task, ()):
             penalties |= {node: barred.get(node, 0) + _TRIED, self._dispatcher.host(node) or node: _SAME_HOST}
+        if task in self._excused and len(self._tried.get(task, ())) > 1:
+            penalties = dict.fromkeys(self._refusing.get(self._kind(task), ()), _BARRED) | penalties
         avoided = tuple(sorted(penalties.items()))
         if avoided not in self._queues and len(self._queues) >= _MAX_QUEUES:
             return tuple(sorted(barred.items()))
@@ -113,6 +119,9 @@ class Setbacks:
                 self._clear(kind, other)
         if is_first and (refusal or (kind, node) not in self._proven):
             failures.setdefault(node, {})[task] = _cause(reason)
+        if refusal and (kind, node) not in self._proven:
+            self._refusing.setdefault(kind, {})[node] = None
+            is_suspect = is_suspect or self._has_better_host(task, node, candidates)
         is_excused = self.leaves(task, node, candidates) and is_suspect
         if is_excused and is_first:
             self._excused[task] = self._dispatcher.name(node), _cause(reason)
@@ -137,6 +146,7 @@ class Setbacks:
         kind = self._kind(tasks[0])
         if (kind, node) not in self._proven or self._failed:
             self._proven[kind, node] = None
+            self._refusing.get(kind, {}).pop(node, None)
             self._blames.withdraw(self._dispatcher.name(node), kind)
         if not self._failed and not self._tried:
             return
@@ -167,6 +177,16 @@ class Setbacks:
         for each in [each for each in (kind, _ALL) if node in self._barred.get(each, ())]:
             del self._barred[each][node]
             self.has_changed = True
+
+    def _has_better_host(self, task: int, node: NodeId, candidates: Sequence[NodeId]) -> bool:
+        """For a task that has failed before, and now on `node` (invariant 3)."""
+        kind, tried = self._kind(task), self._tried.get(task, {})
+        if node in tried or any((kind, each) in self._proven for each in tried):
+            return False
+        others = {each for each in candidates if each not in tried and each not in self._refusing[kind]}
+        if not others or any((kind, each) in self._proven for each in others):
+            return bool(others)
+        return any(each in others and self._kind(other) == kind for other, (*_, each) in self._fold.started_on.items())
 
     def _barred_from(self, kind: str) -> list[NodeId]:
         return [*self._barred.get(kind, ()), *self._barred.get(_ALL, ())]
