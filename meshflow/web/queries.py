@@ -39,7 +39,14 @@ from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import MEMORY, amounts_of, cpus_of
-from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, store_error_of, wait_reasons
+from meshflow.session.runs.explanation import (
+    TaskFinder,
+    explain_run,
+    nodes_of,
+    store_error_of,
+    wait_reasons,
+    with_notes,
+)
 from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
@@ -251,7 +258,7 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         view = cached.view
         reports = [] if view.state.is_final else context.client.nodes()
         content = view_document(view, with_tasks=False)
-        content["explanation"] = reason_document(explain_run(cached.run, reports, view=view))
+        content["explanation"] = reason_document(with_notes(view, explain_run(cached.run, reports, view=view), reports))
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):

@@ -10,6 +10,7 @@ from starlette.testclient import TestClient
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.core.dispatch.dispatch import permanent
+from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import UpdateRun
@@ -110,6 +111,12 @@ def test_run_endpoints_return_graph_times_tasks_and_output(page: TestClient) -> 
     task = page.get(f"/api/v1/runs/{RUN}/tasks/main_dag:1/put").json()
     assert [(each["event"], each["node"]) for each in task["attempts"]] == [("succeeded", "bob")]
     assert [line["text"] for line in page.get(f"/api/v1/runs/{RUN}/logs").json()["items"]] == ["The value is: 5"]
+
+
+def test_the_explanation_of_a_run_has_its_notes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshflow.views.run.RunView.notes", FAILED_CALLS.note("errors"))
+    (note,) = page.get(f"/api/v1/runs/{RUN}").json()["explanation"]["because"]
+    assert "some calls have raised errors" in note["text"]
 
 
 def test_mesh_and_schedules_endpoints_return_current_state(page: TestClient) -> None:

@@ -154,12 +154,16 @@ def _in_detail(run: "RunHandle", view: RunView, reason: Reason, reports: Sequenc
     elif reason.code != "store_unreachable":
         so_far = (of_task(each, (), subject_of(each, dag if len(view.dags) > 1 else "")) for dag, each in failed)
         reason = replace(reason, because=(*reason.because, *so_far))
+    return _with_raises(with_notes(view, reason, reports), [each for dag in view.dags.values() for each in dag.tasks])
+
+
+def with_notes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> Reason:
+    """The reason of a whole run, with all else that its user should know."""
     misfits = (text for dag in view.dags.values() for text in dag.misfits)
     problems = () if view.state.is_final else hindered_nodes(reports)
     sentences = *notes.sentences(view.notes), *misfits, *(each.text for each in problems if each.code != "failing_node")
     said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
-    reason = replace(reason, because=(*reason.because, *said))
-    return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks])
+    return replace(reason, because=(*reason.because, *said))
 
 
 def explain_with_processes(run: "RunHandle", mesh: Mesh, task: str | None) -> Reason:
