@@ -7,6 +7,7 @@ import asyncio
 import bdb
 import cProfile
 import faulthandler
+import logging
 import operator
 import os
 import pdb
@@ -47,6 +48,7 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
     )
     if recorded.reason.startswith("ran longer than its timeout"):
         tell("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
+    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")  # As on a node.
     with suppress(OSError, ValueError):  # Its output may be no file.
         faulthandler.enable()
     with replaying(recorded, caller) as replay, _threads_at_interrupt():
@@ -63,7 +65,7 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
         shown.maxdict = shown.maxlist = shown.maxtuple = 20
         shown.maxlevel = 2
         tell(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
-        if recorded.failed_on:
+        if recorded.failed_on and not recorded.has_changed:
             tell(f"note: it has failed in the run with the same code, so look at what differs on {recorded.failed_on}")
     return ExitCode.OK
 

@@ -605,6 +605,23 @@ def guard_classes() -> None:
     cloudpickle.cloudpickle._class_setstate = class_states.guard_set_state(cloudpickle.cloudpickle._class_setstate)
 
 
+@contextmanager
+def functions_by_value() -> Iterator[list[CodeType]]:
+    """The code of the functions that pickles bring within the block."""
+    internals, found = cloudpickle.cloudpickle, list[CodeType]()
+    original = internals._make_function
+
+    def make_function(code: CodeType, *more: object) -> object:
+        found.append(code)
+        return original(code, *more)
+
+    internals._make_function = make_function
+    try:
+        yield found
+    finally:
+        internals._make_function = original
+
+
 def reuse_classes() -> None:
     """From now on, unpickling a class that this process has creates no second one. cloudpickle would drop it, but its
     bases would have seen it."""

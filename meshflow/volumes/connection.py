@@ -220,7 +220,8 @@ class Connection:
         if not exists:
             raise VolumeFailed(
                 f"volume {self._volume.name!r} has the folder {self._top!r}, which is not there, as seen from "
-                f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new"
+                f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new; "
+                "if only the nodes have it, do this on one of their hosts"
             )
 
     def _path(self, key: str) -> str:

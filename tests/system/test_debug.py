@@ -587,6 +587,51 @@ def test_an_edited_task_of_a_loop_keeps_its_element_when_another_is_added(calm: 
         run.debug()
 
 
+def test_it_shows_the_log_of_the_task_and_names_a_file_that_its_node_lacked(calm: RealMesh, tmp_path: Path) -> None:
+    body = f"__import__('logging').getLogger('mine').info('reading'); open({str(tmp_path / 'plate.csv')!r}).close()"
+    run = failed(calm, "rows", ROWS.replace("assert c > 0", body))
+    (tmp_path / "plate.csv").touch()
+    output = typing(calm, "", "debug", run.id)[1]
+    assert ("INFO mine: reading" in output, "plate.csv was missing on its node" in output) == (True, True), output
+    assert "INFO meshflow" not in output
+
+
+SPECTRA = """
+from pathlib import Path
+from meshflow import task, workflow
+
+class Spectrum:
+    def norm(self):
+        return self.height / 0
+
+@task
+def read(name):
+    spectrum = Spectrum()
+    spectrum.height = float(Path(__file__).with_name(name).read_text())
+    return spectrum
+
+@task
+def use(spectrum):
+    return spectrum.norm()
+
+@workflow
+def spectra():
+    return use.map(read.map(["first.dat", "second.dat"]))
+"""
+
+
+def test_it_says_what_an_input_keeps_of_the_old_code_and_data(calm: RealMesh) -> None:
+    for name in ("first.dat", "second.dat"):
+        calm.write(name, "8")
+    run = failed(calm, "spectra", SPECTRA)
+    assert not re.search("note:|warning:", typing(calm, "q\n", "debug", run.id, "use[1]")[1])
+    calm.write("second.dat", "16")
+    assert "note:" not in typing(calm, "q\n", "debug", run.id, "use[0]")[1]
+    assert re.search("tasks before it have read: .*second.dat", typing(calm, "q\n", "debug", run.id, "use[1]")[1])
+    calm.write("spectra.py", SPECTRA.replace("/ 0", "/ 4"))
+    assert "edits do not count in Spectrum.norm;" in typing(calm, "q\n", "debug", run.id, "use[0]")[1]
+
+
 def test_it_names_the_variables_that_the_node_had_not(calm: RealMesh, monkeypatch: pytest.MonkeyPatch) -> None:
     script = ROWS.replace("assert c > 0", "return __import__('os').environ['CALIBRATION']")
     run = failed(calm, "rows", script)

@@ -47,6 +47,7 @@ Tell = Callable[[str], None]
 """Shows a sentence to the user."""
 
 _MAX_LISTED = 5
+_MAX_ANCESTORS = 50
 
 
 def listed(texts: Sequence[str]) -> str:
@@ -144,13 +145,17 @@ class RecordedTask:
     is_at_most_once: bool
     reason: str
     failed_on: str
-    """The node on which it has failed with this very code; empty: none."""
+    """The node on which it has failed; empty: none."""
     label: str
     """Its input, if it is a row of a map."""
     attempt_name: str
     """That from which it has got its random numbers."""
     used: tuple[Dependency, ...]
     """What it has read in the run, as far as this is known."""
+    used_before: tuple[Dependency, ...] = ()
+    """The same for the nearest tasks on which it depends."""
+    has_changed: bool = False
+    """Whether its code differs from that of the run."""
     call: int | None = None
     """The place of the only call that it is to make, if it is a task of `map_durable`."""
     large_inputs: Mapping[str, bytes | MemoryFile] = field(default_factory=dict)
@@ -185,7 +190,8 @@ class RecordedDag:
         is_loader = isinstance(workflow, bytes) and wire.decode(WorkflowSpec, workflow).loader == self.view.dag
         if fold.tasks.shapes[place].is_remover or is_loader or self.run.record.has_parts:
             raise UsageError(f"task {task.name!r} is MeshFlow's own, and would change files or runs; name another one")
-        task = dataclasses.replace(task, used=(*task.used, *_packages_of_process(fold, place)))
+        used = (*task.used, *_packages_of_process(fold, place))
+        task = dataclasses.replace(task, used=used, used_before=_used_before(fold, place))
         if same_code:
             return task
         return self._with_edited_modules(task) if has_calls(self.run.view()) else self._with_edited_code(task)
@@ -267,7 +273,7 @@ class RecordedDag:
         code, changed = with_present_modules(task.code, Bundle(task.payload).roots) if task.code else (None, [])
         modules = f"this has changed: {listed(changed)}" if changed else "no module has changed"
         self._tell(f"since the run, {modules}; functions that the program itself defines are those of the run")
-        return dataclasses.replace(task, code=code, is_edited=True, failed_on="") if changed else task
+        return dataclasses.replace(task, code=code, is_edited=True, has_changed=True) if changed else task
 
     def _with_edited_code(self, task: RecordedTask) -> RecordedTask:
         edited, why_not = current_submission(self._client, self.run.record)
@@ -314,7 +320,7 @@ class RecordedDag:
         return dataclasses.replace(
             task,
             defined_as=name,
-            failed_on=task.failed_on if is_same else "",
+            has_changed=not is_same,
             job=replace(task.job, profile=dag.spec.profile_for(own.payload)),
             payload=dag.payloads[own.payload],
             code=edited.snapshot.pack()[0] if edited.snapshot else None,
@@ -326,6 +332,15 @@ class RecordedDag:
         if self._edited is not None and key in self._edited.data:
             return self._edited.data[key]
         return fetcher(self._client, self.run.id)(key, size_bytes)
+
+
+def _used_before(fold: _Fold, place: int) -> tuple[Dependency, ...]:
+    found = [place]
+    for each in found:  # It grows.
+        parents = [parent for parent, _ in fold.parents(each)[:_MAX_ANCESTORS] if parent not in found]
+        found += parents[: _MAX_ANCESTORS - len(found)]
+    ends = [fold.ends[each] for each in found[1:] if each in fold.ends]
+    return tuple(dependency for end in ends for dependency in decode(end.dependencies).dependencies)
 
 
 def _packages_of_process(fold: _Fold, place: int) -> set[Dependency]:

@@ -26,9 +26,10 @@ from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
-from meshflow.errors import UsageError, WorkflowImportError
+from meshflow.errors import MeshflowError, UsageError, WorkflowImportError
 from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.models import job_needs, task_notes
 from meshflow.models.coroutines import completed
 from meshflow.models.datastore import DataStoreDocument
@@ -41,8 +42,9 @@ from meshflow.packing.bundles import Bundle
 from meshflow.packing.calls import unpack_flat
 from meshflow.packing.datasets import dump_inline
 from meshflow.pickling import buffers, class_states, random_streams, run_data
+from meshflow.pickling.pickler import functions_by_value
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
-from meshflow.protocol.dependencies import Dependency, Kind, changed_entries, reason_of
+from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.resources import CPUS, amounts_of
 from meshflow.session.runs.results import unreadable
@@ -81,18 +83,12 @@ class Replay:
         self.task: BaseTask = bundle.task(recorded.defined_as, isinstance(self._job, InstanceJob))
         if importer.active is not None:
             os.environ["PYTHONPATH"] = importer.active.python_path
+        self._has_changed = recorded.has_changed
         if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
-            with _reading_inputs():
+            with self._reading_inputs(Exception):
                 bind_row(self.task, self._job, self._files)
         self._changed = _changed_files(recorded.used)
-        if self._changed:
-            reasons = [reason_of(each, now, *changed_entries(each, now)[:1]) for each, now in self._changed.items()]
-            caller.tell(f"warning: not all files are as they were in the run: {listed(sorted(set(reasons)))}")
-        variables = [each for each in recorded.used if each.kind is Kind.VARIABLE]
-        if names := sorted({each.name for each in variables if each.state != variable_state(each.name)}):
-            caller.tell(f"warning: environment variables have other values here than on its node: {listed(names)}")
-        if versions := Versions().differences(each for each in recorded.used if not each.detail):
-            caller.tell(f"warning: in the run, the task had other versions: {listed(sorted(versions.values()))}")
+        _tell_differences(recorded, self._changed, caller.tell)
         random_streams.seed_from_attempt()
         self.is_split = isinstance(self._job, TaskJob) and self.task.splits is not None
         """Whether it is a map, which makes the rows of its instances."""
@@ -102,9 +98,28 @@ class Replay:
         if isinstance(self.task, Step) and self.task.has_files:
             vars(self.task)["_staged"] = self._staged
 
+    @contextmanager
+    def _reading_inputs(self, caught: type[Exception]) -> Iterator[None]:
+        """A value may need packages of its node that the script does not import, and may bring code of the script."""
+        try:
+            with functions_by_value() as codes:
+                yield
+        except MeshflowError:
+            raise
+        except caught as problem:
+            raise unreadable("an input of the task", problem) from None
+        names = {
+            each.co_qualname for each in codes if os.path.isabs(each.co_filename) and not is_installed(each.co_filename)
+        }
+        if names and self._has_changed:
+            self._tell(
+                f"warning: its inputs bring the code of the run, so edits do not count in {listed(sorted(names))}; "
+                "they do after a retry, and in a module beside the script"
+            )
+
     def arguments(self) -> tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]:
         """What the task and its callbacks get."""
-        with _reading_inputs():
+        with self._reading_inputs(ImportError):  # The debugger can look at other errors.
             data = input_of(self._job, self._job.name, self._files)
         if isinstance(self.task, CallableStep):
             data = self.task.bind_inputs(data)
@@ -174,13 +189,26 @@ class Replay:
         return self.stage(data).staged(files)
 
 
-@contextmanager
-def _reading_inputs() -> Iterator[None]:
-    """A value may need packages of its node that the script does not import."""
-    try:
-        yield
-    except ImportError as problem:
-        raise unreadable("an input of the task", problem) from None
+def _tell_differences(recorded: RecordedTask, changed: Mapping[Dependency, str], tell: Tell) -> None:
+    """What the task finds here that it did not find in its run. `changed` are its files that differ."""
+    if changed:
+        reasons = {_difference(each, now) for each, now in changed.items()}
+        tell(f"warning: not all files are as they were in the run: {listed(sorted(reasons))}")
+    before = _changed_files([each for each in recorded.used_before if each.kind in (Kind.READ, Kind.WROTE)])
+    if paths := sorted({each.name for each, now in before.items() if now != ABSENT and each not in changed}):
+        tell(f"note: it gets the results of the run, but not all is as tasks before it have read: {listed(paths)}")
+    variables = [each for each in recorded.used if each.kind is Kind.VARIABLE]
+    if names := sorted({each.name for each in variables if each.state != variable_state(each.name)}):
+        tell(f"warning: environment variables have other values here than on its node: {listed(names)}")
+    if versions := Versions().differences(each for each in recorded.used if not each.detail):
+        tell(f"warning: in the run, the task had other versions: {listed(sorted(versions.values()))}")
+
+
+def _difference(used: Dependency, now: str) -> str:
+    """A file that the task has missed may only be on other hosts."""
+    if used.kind is Kind.READ and used.state == ABSENT:
+        return f"{used.name} was missing on its node"
+    return reason_of(used, now, *changed_entries(used, now)[:1])
 
 
 def _changed_files(used: Sequence[Dependency]) -> dict[Dependency, str]:

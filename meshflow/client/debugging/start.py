@@ -10,6 +10,7 @@ from meshflow.client.debugging.recorded_task import Caller, RecordedDag, Recorde
 from meshflow.client.debugging.replay import replaying
 from meshflow.errors import UsageError
 from meshflow.session.runs.handle import RunHandle
+from meshflow.views.work import is_kept
 
 _log = logging.getLogger(__name__)
 
@@ -24,6 +25,8 @@ def prepare(
     task = dataclasses.replace(dag.task(place, same_code=same_code), call=call)
     if call:
         tell("note: the calls before it in its task are left out, so it gets other random numbers than in the run")
+    if is_kept(task.reason):
+        tell("note: its result was kept from an earlier run, so it may get other random numbers than it had then")
     return with_inputs(dag, task, consent), dag.caller
 
 
