@@ -63,6 +63,12 @@ def tally(rows: Sequence[Row]) -> str:
     return f"{len(rows):,} {'row' if len(rows) == 1 else 'rows'}" + (counts and f": {counts}")
 
 
+def error_kinds(rows: Sequence[Row]) -> list[str]:
+    """How many rows have failed with each type of error, the most common first: `120 ValueError`."""
+    kinds = Counter(row.error.partition(": ")[0] for row in rows if row.state == "failed" and row.error)
+    return [f"{count:,} {kind}" for kind, count in kinds.most_common()]
+
+
 def flat(rows: Sequence[Row]) -> Table:
     """One table of all rows, for programs: the task, the fields of the input, the state, the fields of the value, and
     the error. A value that is a table has a line for each of its own. A field that the value only passes on is there

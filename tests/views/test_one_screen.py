@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from meshflow.views.result_text import as_line, as_text
+from meshflow.views.rows import Row, error_kinds
 
 FRAME = np.full((512, 512), 17, "uint16")
 
@@ -58,3 +59,9 @@ def test_failed_rows_stay_on_the_screen_with_their_names() -> None:
     lines = as_text(rows, 80, 30).text.splitlines()
     assert [line.split()[1] for line in lines if line.startswith("fit[17]")] == ["failed", "ValueError:"]
     assert sum(line.startswith("fit[0]") for line in lines) == 1
+
+
+def test_failed_rows_are_counted_by_the_type_of_their_error() -> None:
+    errors = ["KeyError: 'v'", "ValueError: no peak at 3", "ValueError: no peak at 4"]
+    rows = [Row("fit", {}, "failed")._replace(error=each) for each in errors] + [Row("fit", {}, "completed")]
+    assert error_kinds(rows) == ["2 ValueError", "1 KeyError"]

@@ -124,7 +124,7 @@ def _show_what_is_there(
 def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output: str) -> None:
     from meshflow.session.runs.exports import format_of
     from meshflow.session.runs.rows import in_format
-    from meshflow.views.rows import for_people, is_unread, tally
+    from meshflow.views.rows import error_kinds, for_people, is_unread, tally
 
     for key in keys:
         rows = [row if row.value is None else row._replace(value=_entry(row.value, key)) for row in rows]
@@ -138,6 +138,8 @@ def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output
     if output == "text":
         failed = [f"{row.task} {row.label}".strip() for row in rows if row.state == "failed"]
         hint(tally(rows) + (f"; failed: {list_names(failed, _MAX_NAMED)}" if failed else ""))
+        if len(failed) > _MAX_NAMED:
+            hint(f"their errors: {list_names(error_kinds(rows), _MAX_NAMED)}")
         if unread := next(filter(is_unread, rows), None):
             hint(f"warning: {unread.error}")
 
