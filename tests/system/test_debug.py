@@ -18,7 +18,7 @@ from meshflow.errors import UsageError
 from meshflow.flows import saved_results
 from meshflow.protocol.records import State
 from meshflow.views.references import Ambiguous, NotFound
-from tests.system.real_mesh import PATIENCE_S, RealMesh
+from tests.system.real_mesh import PATIENCE_S, RealMesh, is_running
 
 pytestmark = pytest.mark.system
 
@@ -630,6 +630,33 @@ def test_it_says_what_an_input_keeps_of_the_old_code_and_data(calm: RealMesh) ->
     assert re.search("tasks before it have read: .*second.dat", typing(calm, "q\n", "debug", run.id, "use[1]")[1])
     calm.write("spectra.py", SPECTRA.replace("/ 0", "/ 4"))
     assert "edits do not count in Spectrum.norm;" in typing(calm, "q\n", "debug", run.id, "use[0]")[1]
+
+
+POOL = """
+from concurrent.futures import ProcessPoolExecutor
+from meshflow import task, workflow
+
+@task
+def parallel():
+    global pool
+    pool = ProcessPoolExecutor(1)
+    raise ValueError(f"worker {pool.submit(__import__('os').getpid).result()}")
+
+@workflow
+def pooled():
+    parallel()
+"""
+
+
+def test_the_workers_of_a_pool_end_with_the_command(calm: RealMesh) -> None:
+    run = failed(calm, "pooled", POOL)
+    with (calm.work / "debug.log").open("w+") as log:
+        command = [sys.executable, "-m", "meshflow", "debug", run.id]
+        subprocess.run(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=calm.work, env=calm.environment)
+    (pid,) = re.findall(r"ValueError: worker (\d+)", (calm.work / "debug.log").read_text())
+    if is_left := is_running(int(pid)):
+        os.kill(int(pid), 9)
+    assert not is_left
 
 
 def test_it_names_the_variables_that_the_node_had_not(calm: RealMesh, monkeypatch: pytest.MonkeyPatch) -> None:

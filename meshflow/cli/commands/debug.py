@@ -1,14 +1,12 @@
 """`meshflow debug`: runs one task of a run in this terminal."""
 
-import os
-import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from meshflow.cli.base import command, hint, is_terminal, mesh_options, open_reader
-from meshflow.cli.completion import runs
+from meshflow.cli.completion import runs, tasks
 from meshflow.client.exit_codes import ExitCode
 from meshflow.views.references import LAST
 
@@ -18,7 +16,7 @@ if TYPE_CHECKING:
 
 @command("debug")
 @click.argument("reference", metavar="[RUN]", default=LAST, shell_complete=runs)
-@click.argument("task", required=False)
+@click.argument("task", required=False, shell_complete=tasks)
 @click.option("--same-code", is_flag=True, help="Use the code of the run, and ignore all changes.")
 @click.option("--profile", is_flag=True, help="Print where the time goes, instead of opening a debugger or shell.")
 @click.option("--rerun-at-most-once", is_flag=True, help="Run a task with at_most_once without asking.")
@@ -33,14 +31,14 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
     store, the cache and volumes do not change.
     """
     from meshflow.cli.debugger import left_threads
+    from meshflow.client.debugging.environment import exit_soon
 
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
     with open_reader() as client:
         code = debug_here(client.run(reference), task or None, **options)
-    if left_threads():  # Those of the task may never end.
-        sys.stdout.flush()
-        os._exit(code)
+    if left_threads():
+        exit_soon(code)
     ctx.exit(code)
 
 

@@ -32,6 +32,7 @@ from meshflow.system.memory_file import MemoryFile
 T = TypeVar("T")
 
 _POLL_S = 0.2
+_EXIT_S = 3.0
 
 _START = """\
 from meshflow.processes.runner import other_python
@@ -152,5 +153,13 @@ def main(fileno: int) -> NoReturn:
     except BaseException as problem:  # Its class may not exist in the parent.
         parent.send(("raise", WorkflowError(format_error(problem)), 0))
     finally:
-        sys.stdout.flush()
-        os._exit(0)  # The task may have left threads.
+        exit_soon(0)
+    sys.exit(0)
+
+
+def exit_soon(code: int) -> None:
+    """Limit the time that Python may take to end: it stops the pools of a task, but would wait for all its threads."""
+    sys.stdout.flush()
+    timer = threading.Timer(_EXIT_S, os._exit, [code])
+    timer.daemon = True
+    timer.start()
