@@ -96,7 +96,7 @@ def test_work_waits_a_minute_for_a_better_node_that_has_had_some(misfit) -> None
     assert owner.takers() == []
     owner.dispatcher.set_members([ann])
     owner.fits.flush(200.0)
-    assert (owner.takers(), owner.fits.notes[-1].startswith("node bob has left")) == ([], True)
+    assert (owner.takers(), owner.fits.notes[-1].startswith("node bob leaves")) == ([], True)
     owner.dispatcher.set_members([ann, replace(member(ME), build=BUILD)])
     assert owner.takers() == [ME]
     owner.dispatcher.set_members([ann])
@@ -104,6 +104,16 @@ def test_work_waits_a_minute_for_a_better_node_that_has_had_some(misfit) -> None
     assert (owner.takers(), owner.fits.deadline()) == ([], 260.0)
     owner.fits.flush(260.0)
     assert owner.takers() == [ANN]
+
+
+def test_a_drain_that_never_ends_does_not_hold_work_for_good() -> None:
+    owner = Owner()
+    owner.sends(BOB)
+    owner.hears(ANN, OTHER)
+    owner.dispatcher.set_members([owner.members[0], replace(owner.members[1], is_draining=True)])
+    for now, takers in ((0.0, []), (899.0, []), (900.0, [ANN])):
+        owner.fits.flush(now)
+        assert owner.takers() == takers
 
 
 def test_code_waits_for_the_only_node_that_has_loaded_it() -> None:

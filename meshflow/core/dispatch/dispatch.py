@@ -279,6 +279,10 @@ class Dispatcher:
         """Whether a node is among the living ones."""
         return member in self._records
 
+    def is_leaving(self, member: NodeId) -> bool:
+        """Whether a node is draining, or gone."""
+        return member not in self._records or self._records[member].is_draining
+
     def is_well(self, member: NodeId) -> bool:
         """Whether a node is alive and has no ailment, and there is no common one (invariant 6)."""
         record = self._records.get(member)

@@ -31,6 +31,8 @@ K = TypeVar("K")
 
 _AGAIN_S = 30.0
 _RETURN_S = 60.0
+_DRAIN_S = 900.0
+"""A node that is leaving is awaited no longer, because its tasks may wait for this very work."""
 
 _MAX_CODES = _MAX_LINES = 16
 
@@ -71,8 +73,8 @@ class Fits:
         """The `Fit.versions` of the first of these nodes."""
         self._used: dict[bytes, dict[NodeId, str]] = {}
         """The nodes that have got jobs of each profile, with their names."""
-        self._awaited_until: dict[NodeId, float] = {}
-        """For those of them that are gone."""
+        self._awaited_until: dict[tuple[NodeId, bool], float] = {}
+        """For those of them that are leaving, or gone: by the node, and whether it is still a member."""
         self._told: dict[str, None] = {}
 
     @property
@@ -167,19 +169,22 @@ class Fits:
 
     def _await_gone(self, now: float) -> None:
         """Invariant 4."""
-        is_member = self._dispatcher.is_member
-        gone = {node: name for used in self._used.values() for node, name in used.items() if not is_member(node)}
-        self._awaited_until = {node: self._awaited_until.get(node, now + _RETURN_S) for node in gone}
-        if over := [node for node, until in self._awaited_until.items() if now >= until]:
-            for node in over:
-                del self._awaited_until[node]
+        is_member, is_leaving = self._dispatcher.is_member, self._dispatcher.is_leaving
+        away = {node: name for used in self._used.values() for node, name in used.items() if is_leaving(node)}
+        self._awaited_until = {
+            key: self._awaited_until.get(key, now + (_DRAIN_S if key[1] else _RETURN_S))
+            for key in [(node, is_member(node)) for node in away]
+        }
+        if over := [key for key, until in self._awaited_until.items() if now >= until]:
+            for key in over:
+                del self._awaited_until[key]
                 for used in self._used.values():
-                    used.pop(node, None)
+                    used.pop(key[0], None)
             for kind in [*self._queues]:
                 self._restrict(kind)
-        elif gone and any(not self._dispatcher.serving(queue) for queue in self._queues.values()):
-            text = "node {} has left; before it runs on a node that fits less, the work waits {:g} s for a better one"
-            self._note({name: text.format(name, _RETURN_S) for name in gone.values()})
+        elif away and any(not self._dispatcher.serving(queue) for queue in self._queues.values()):
+            text = "node {} leaves; the work waits up to {:g} s after its end for a node that fits as well"
+            self._note({name: text.format(name, _RETURN_S) for name in away.values()})
 
     def _shared(self, code: str) -> str:
         """After many, all further codes count as one, because each has a queue."""
