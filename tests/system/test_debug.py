@@ -100,7 +100,7 @@ def start(data, store, signal, context):
 
 def work(data, store, signal, context):
     store.push("scan.points", 2)
-    signal.start_dag("other")
+    assert isinstance(signal.start_dag("other"), str)
     raise ValueError(data["sample"], store.get("scan"), signal.is_stopped)
 
 main, inner, other = Dag("main"), Dag("inner", autostart=False), Dag("other", autostart=False)

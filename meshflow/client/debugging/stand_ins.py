@@ -72,7 +72,7 @@ class LocalSignals:
         "is_stopped": False,
         "is_aborted": False,
         "is_completed": True,
-        "dag_name": None,
+        "dag_name": "not-started",
     }
 
     def __init__(self, tell: Tell) -> None:
