@@ -32,7 +32,7 @@ from meshflow.client.client import Client
 client = Client()
 client.gather(client.map(abs, range(100)))
 futures = [client.submit(time.sleep, 1.0) for _ in range(20)]
-while not all(future.running() for future in futures[:2]):
+while sum(future.running() for future in futures) < 2:
     time.sleep(0.01)
 print("called", flush=True)
 time.sleep(100)
