@@ -340,7 +340,8 @@ def _context(code: CodeSource) -> dict[str, object]:
     built = {name: value for name, value in code.settings.items() if not (is_launched and settings.is_seed(name))}
     files = {} if code.snapshot is None or is_launched else dict.fromkeys(code.snapshot.paths.values())
     files.pop(code.script or program.name(), None)
-    modules = [each for each in user_code.modules() if file_of(each) in files] if files else []
+    main = sys.modules["__main__"]  # No node imports the program that submits a script.
+    modules = [each for each in user_code.modules() if file_of(each) in files and each is not main] if files else []
     return {**context, **variables_context(variables), **built, **side_effects_context(modules)}
 
 

@@ -622,6 +622,31 @@ def functions_by_value() -> Iterator[list[CodeType]]:
         internals._make_function = original
 
 
+@contextmanager
+def unpickling_with(classes: Mapping[str, type]) -> Iterator[None]:
+    """Within the block, these take the place of the classes with their names that pickles bring."""
+    internals = cloudpickle.cloudpickle
+    make_class, make_enum = internals._make_skeleton_class, internals._make_skeleton_enum
+
+    def edited(module: object, name: str) -> type | None:
+        found = classes.get(name)
+        return found if found is not None and module in (found.__module__, "__main__") else None
+
+    def find_class(constructor: type, name: str, bases: object, content: Mapping[str, object], *more: object) -> Any:
+        found = edited(content.get("__module__"), name)
+        return make_class(constructor, name, bases, content, *more) if found is None else found
+
+    def find_enum(bases: object, name: str, qualname: str, members: object, module: str, *more: object) -> Any:
+        found = edited(module, name)
+        return make_enum(bases, name, qualname, members, module, *more) if found is None else found
+
+    internals._make_skeleton_class, internals._make_skeleton_enum = find_class, find_enum
+    try:
+        yield
+    finally:
+        internals._make_skeleton_class, internals._make_skeleton_enum = make_class, make_enum
+
+
 def reuse_classes() -> None:
     """From now on, unpickling a class that this process has creates no second one. cloudpickle would drop it, but its
     bases would have seen it."""

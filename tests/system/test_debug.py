@@ -620,7 +620,7 @@ def spectra():
 """
 
 
-def test_it_says_what_an_input_keeps_of_the_old_code_and_data(calm: RealMesh) -> None:
+def test_it_says_what_an_input_keeps_of_the_old_data(calm: RealMesh) -> None:
     for name in ("first.dat", "second.dat"):
         calm.write(name, "8")
     run = failed(calm, "spectra", SPECTRA)
@@ -628,8 +628,74 @@ def test_it_says_what_an_input_keeps_of_the_old_code_and_data(calm: RealMesh) ->
     calm.write("second.dat", "16")
     assert "note:" not in typing(calm, "q\n", "debug", run.id, "use[0]")[1]
     assert re.search("tasks before it have read: .*second.dat", typing(calm, "q\n", "debug", run.id, "use[1]")[1])
+
+
+def test_objects_in_its_inputs_get_the_edited_classes_of_the_script(calm: RealMesh) -> None:
+    for name in ("first.dat", "second.dat"):
+        calm.write(name, "8")
+    run = failed(calm, "spectra", SPECTRA)
     calm.write("spectra.py", SPECTRA.replace("/ 0", "/ 4"))
-    assert "edits do not count in Spectrum.norm;" in typing(calm, "q\n", "debug", run.id, "use[0]")[1]
+    code, output = typing(calm, "q\n", "debug", run.id, "use[0]")
+    assert (code, "warning" in output) == (0, False), output
+    assert run.debug("use[1]") == 2.0
+    with pytest.raises(ZeroDivisionError):
+        run.debug("use[1]", same_code=True)
+
+
+KINDS = """
+import enum
+from dataclasses import dataclass
+from meshflow import task, workflow
+
+class Kind(enum.Enum):
+    DARK = 1
+
+@dataclass
+class Frame:
+    kind: Kind
+
+def scale(value):
+    return value * 2
+
+@task
+def read():
+    return Frame(Kind.DARK), scale
+
+@task
+def use(given):
+    frame, function = given
+    assert frame.kind is Kind.FLAT
+    return frame == Frame(Kind.DARK), function(1)
+
+@workflow
+def kinds():
+    return use(read())
+"""
+
+
+def test_an_edited_enum_keeps_its_members_and_a_function_in_an_input_is_named(calm: RealMesh, caplog) -> None:
+    run = failed(calm, "kinds", KINDS)
+    edited = KINDS.replace("DARK = 1", "DARK = 1\n    FLAT = 2").replace("is Kind.FLAT", "is Kind.DARK")
+    calm.write("kinds.py", edited.replace("* 2", "* 3"))
+    assert run.debug("use") == (True, 2)
+    assert "edits do not count in scale;" in caplog.text
+
+
+def test_another_script_beside_the_workflow_is_no_change(calm: RealMesh) -> None:
+    for name in ("first.dat", "second.dat"):
+        calm.write(name, "8")
+    source = """
+import logging, meshflow
+logging.basicConfig()
+try:
+    meshflow.Client().run("@last").debug("use[0]")
+except ZeroDivisionError:
+    print("it fails again")
+"""
+    program = calm.write("look.py", source)
+    failed(calm, "spectra", SPECTRA)
+    done = subprocess.run([sys.executable, program], env=calm.environment, capture_output=True, text=True, check=True)
+    assert (done.stdout, done.stderr) == ("it fails again\n", "")
 
 
 POOL = """

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
+from meshflow.client.debugging.edited_classes import dump_classes
 from meshflow.client.program_values import ARGUMENT
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
@@ -156,6 +157,8 @@ class RecordedTask:
     """The same for the nearest tasks on which it depends."""
     has_changed: bool = False
     """Whether its code differs from that of the run."""
+    classes: Mapping[str, bytes] = field(default_factory=dict)
+    """The pickled classes of the edited script, by their names."""
     call: int | None = None
     """The place of the only call that it is to make, if it is a task of `map_durable`."""
     large_inputs: Mapping[str, bytes | MemoryFile] = field(default_factory=dict)
@@ -317,10 +320,12 @@ class RecordedDag:
         has_other_list = before.fingerprint.partition(OF_LISTS)[2] != own.fingerprint.partition(OF_LISTS)[2]
         if isinstance(task.job, InstanceJob) and (has_other_list or "its lists" in change):
             self._tell("note: its list has changed, but it gets the element of the run; a retry uses the new ones")
+        script = getattr(edited.recipe and edited.recipe.workflow, "script", None)
         return dataclasses.replace(
             task,
             defined_as=name,
             has_changed=not is_same,
+            classes={} if is_same or script is None else dump_classes(script),
             job=replace(task.job, profile=dag.spec.profile_for(own.payload)),
             payload=dag.payloads[own.payload],
             code=edited.snapshot.pack()[0] if edited.snapshot else None,

@@ -20,6 +20,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from meshflow.client.debugging.edited_classes import load_classes
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
 from meshflow.dependencies.check import differences, own_view
@@ -42,7 +43,7 @@ from meshflow.packing.bundles import Bundle
 from meshflow.packing.calls import unpack_flat
 from meshflow.packing.datasets import dump_inline
 from meshflow.pickling import buffers, class_states, random_streams, run_data
-from meshflow.pickling.pickler import functions_by_value
+from meshflow.pickling.pickler import functions_by_value, unpickling_with
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
@@ -83,7 +84,7 @@ class Replay:
         self.task: BaseTask = bundle.task(recorded.defined_as, isinstance(self._job, InstanceJob))
         if importer.active is not None:
             os.environ["PYTHONPATH"] = importer.active.python_path
-        self._has_changed = recorded.has_changed
+        self._has_changed, self._classes = recorded.has_changed, load_classes(recorded.classes)
         if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
             with self._reading_inputs(Exception):
                 bind_row(self.task, self._job, self._files)
@@ -102,15 +103,14 @@ class Replay:
     def _reading_inputs(self, caught: type[Exception]) -> Iterator[None]:
         """A value may need packages of its node that the script does not import, and may bring code of the script."""
         try:
-            with functions_by_value() as codes:
+            with functions_by_value() as codes, unpickling_with(self._classes):
                 yield
         except MeshflowError:
             raise
         except caught as problem:
             raise unreadable("an input of the task", problem) from None
-        names = {
-            each.co_qualname for each in codes if os.path.isabs(each.co_filename) and not is_installed(each.co_filename)
-        }
+        own = [each for each in codes if os.path.isabs(each.co_filename) and not is_installed(each.co_filename)]
+        names = {each.co_qualname for each in own if each.co_qualname.partition(".")[0] not in self._classes}
         if names and self._has_changed:
             self._tell(
                 f"warning: its inputs bring the code of the run, so edits do not count in {listed(sorted(names))}; "
