@@ -39,10 +39,22 @@ def test_usage_includes_subprocesses_of_task(bench, tmp_path):
     assert bench.run(busy(0)).usage.peak_bytes < 100 * MB
 
 
+def test_usage_includes_workers_that_outlive_the_task(bench):
+    def fit(*_):
+        from joblib import Parallel, delayed
+
+        Parallel(n_jobs=2)(delayed(exec)(BUSY.format(150 * MB).replace("0.1", "1.0"), {}) for _ in range(2))
+
+    usage = bench.run(fit).usage
+    assert usage.cpu_s >= 2.0
+    assert 300 * MB < usage.peak_bytes < 600 * MB
+
+
 @pytest.mark.parametrize(
     ("cpu_s", "took_s", "usage"), [(0.01, 0.9, None), (0.01, 1.0, Usage(0.01, 7)), (0.06, 0.06, Usage(0.06, 7))]
 )
 def test_task_with_little_cpu_time_reports_no_usage(cpu_s, took_s, usage, monkeypatch):
     readings = iter([(5.0, 1, 9), (5.0 + cpu_s, 7, 9)])
     monkeypatch.setattr(meter, "_read", lambda: next(readings))
+    monkeypatch.setattr(meter.process_tree, "has_children", lambda: False)
     assert meter.Meter().take(took_s) == usage
