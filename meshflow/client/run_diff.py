@@ -161,7 +161,7 @@ def diff_runs(client: "Client", first: RunRecord, second: RunRecord) -> RunDiff:
     return RunDiff(
         _flatten(_compare_by_name(given[0], given[1], _diff_values)),
         code,
-        _flatten(_compare_by_name(one.versions, other.versions, _diff_values)),
+        _flatten(_compare_by_name(one.versions, other.versions, _diff_versions)),
         [each for each in _flatten(_compare_by_name(read[0], read[1], _diff_files)) if each.place not in code],
         [*_diff_states(one, other), *([] if code else _diff_fingerprints(one, other))],
         list(_diff_results(one, other, not_compared)),
@@ -217,6 +217,11 @@ def _compare_by_name(
 
 def _flatten(by_name: Mapping[str, list[Difference]]) -> list[Difference]:
     return [each for found in by_name.values() for each in found]
+
+
+def _diff_versions(name: str, first: object, second: object) -> list[Difference]:
+    """A package of which a run has no record may have been installed all the same."""
+    return _diff_values(name, *("(not recorded)" if each is ABSENT else each for each in (first, second)))
 
 
 def _diff_values(name: str, first: object, second: object) -> list[Difference]:

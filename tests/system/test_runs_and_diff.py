@@ -112,6 +112,14 @@ def test_diff_names_each_kind_of_difference_and_hides_passwords(calm, runs, fold
     assert [each.partition(":")[0] for each in found["not_compared"]] == ["argument ids", "result of frame"]
 
 
+def test_diff_does_not_call_a_package_missing_that_a_run_has_not_used(calm):
+    source = "from meshflow import task, workflow\n{}\n@workflow\ndef plain():\n    return task(abs)(-1)\n"
+    handles = [calm.client().submit(calm.write("plain.py", source.format(line))) for line in ("", "import joblib")]
+    assert [finish(each) for each in handles] == [State.COMPLETED] * 2
+    found = diff_runs(calm.client(), *(each.record for each in handles))
+    assert {each.place: each.first for each in found.packages}["joblib"] == "(not recorded)"
+
+
 def test_runs_command_lists_matches_and_suggests_for_mistyped_argument(calm, runs):
     listed = json.loads(calm.cli("runs", "peaks", "sample=S41", "--since", "1d", "-l", "1", "-o", "json").stdout)
     assert ([item["id"] for item in listed["items"]], listed["has_more"]) == ([runs[1].run], True)
