@@ -2,6 +2,7 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
+PIP := $(BIN)/python -m pip --disable-pip-version-check
 SEED ?= 1
 NODES ?= 5
 
@@ -71,12 +72,12 @@ quick: $(VENV)/.test ## Run the quick tests and the examples, for example on ano
 EXTRAS := h5py netCDF4 pandas pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
-	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(EXTRAS)
+	@$(PIP) install -qq $(EXTRAS)
 
 LIBRARIES := astropy jax matplotlib numba opencv-python-headless torch
 
 libraries: extras ## Install torch, jax and other large libraries too, and run a workflow with each
-	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(LIBRARIES)
+	@$(PIP) install -qq $(LIBRARIES)
 	@MESHFLOW_TEST_LIBRARIES=1 $(PYTEST) tests/libraries
 
 system: $(VENV)/.test ## Run only the tests that start real processes
@@ -100,7 +101,7 @@ docs: $(VENV)/.docs ## Build the manual as a site with a search, in build/site
 	@echo "open build/site/index.html"
 
 build: $(VENV)/bin/python ## Build the wheel into dist/
-	@$(BIN)/python -m pip --disable-pip-version-check wheel -qq --no-deps --wheel-dir dist .
+	@$(PIP) wheel -qq --no-deps --wheel-dir dist .
 	@ls dist/*.whl
 
 clean: ## Remove .venv and all that was built or cached
@@ -114,7 +115,7 @@ $(VENV)/bin/python:
 		echo "tried: $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); name yours with: make setup PYTHON=/path/to/python3" >&2; \
 		exit 1; \
 	fi; \
-	echo "making $(VENV) with $$($$python --version); then pip fetches what is needed, which takes a minute"; \
+	echo "making $(VENV) with $$($$python --version); then what is needed is fetched, which takes a minute"; \
 	$$python -m venv $(VENV)
 
 # By its folder, not by a finder, which type checkers of programs do not follow.
@@ -122,17 +123,21 @@ EDITABLE := --config-settings editable_mode=compat
 
 # pip compiles what it installs, but not what stays in its place.
 $(VENV)/.plain: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e . $(EDITABLE)
+	@$(PIP) install -qq -e . $(EDITABLE)
 	@$(BIN)/python -m compileall -q meshflow
 	@touch $@
 
+# The tests need uv anyway, and it installs their packages in a third of pip's time. It does not read pip's settings, so
+# pip does the work if it has an index of its own, and also if uv fails.
 # pytest compiles the tests when it first collects them: once here, not in each worker. Errors show when they run.
 $(VENV)/.test: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e '.[test]' $(EDITABLE)
-	@$(BIN)/python -m compileall -q meshflow
-	@$(PYTEST) --collect-only >/dev/null || true
+	@{ ! $(PIP) config list | grep -qE '\.(index-url|no-index)=' && $(PIP) install -qq uv && \
+		$(BIN)/uv pip install -qq --python $(BIN)/python --compile-bytecode -e '.[test]' $(EDITABLE); } || \
+		$(PIP) install -qq -e '.[test]' $(EDITABLE)
+	@$(BIN)/python -m compileall -q -j 0 meshflow
+	@$(PYTEST) --collect-only $(addprefix --ignore ,$(SLOW_FILES)) >/dev/null || true
 	@touch $(VENV)/.plain $@
 
 $(VENV)/.docs: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e '.[docs]' $(EDITABLE)
+	@$(PIP) install -qq -e '.[docs]' $(EDITABLE)
 	@touch $@
