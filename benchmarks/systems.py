@@ -56,7 +56,7 @@ def ourselves() -> Peer:
     """MeshFlow as one of them: this checkout, with what it says it needs."""
     settings = configparser.ConfigParser()
     settings.read(ROOT / "setup.cfg", encoding="utf-8")
-    return Peer(OURS, "meshflow", tuple(settings["options"]["install_requires"].split()))
+    return Peer(OURS, "meshflow", tuple(settings["options"]["install_requires"].strip().splitlines()))
 
 
 class NotAvailable(Exception):
@@ -124,7 +124,7 @@ def set_up(peer: Peer) -> None:
     folder = _environment(peer)
     mark = folder / "installed"
     packages = [*peer.packages, "numpy"]
-    if not mark.exists() or mark.read_text(encoding="utf-8").split() != packages:
+    if not mark.exists() or mark.read_text(encoding="utf-8").splitlines() != packages:
         print(f"installing {peer.name} in {folder}", flush=True)
         run([sys.executable, "-m", "venv", "--clear", str(folder)], _INSTALL_S)
         run([str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", *packages], _INSTALL_S)

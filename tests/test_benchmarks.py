@@ -12,6 +12,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
+from packaging.requirements import Requirement
 
 from benchmarks import real_work
 from benchmarks.measure import Figure, percentile
@@ -19,7 +20,7 @@ from benchmarks.peer import calling
 from benchmarks.plot import Bars, Panel, draw, draw_bars
 from benchmarks.real.usage import memory_bytes
 from benchmarks.redis import ONE, REDIS, THREE, WORK, figures
-from benchmarks.systems import NotAvailable, in_rounds, run
+from benchmarks.systems import NotAvailable, in_rounds, ourselves, run
 from benchmarks.tables import CHART, DOCUMENTS, draw_calls, filled, selected, table
 from benchmarks.trace_run import WATCHED
 from benchmarks.watched import DIED, JOINED, SUSPECTED, told_in
@@ -293,3 +294,7 @@ def test_terminated_measurement_kills_its_subprocesses(tmp_path: Path) -> None:
             time.sleep(0.01)
         process.terminate()
     assert not is_running(int(pid_file.read_text(encoding="utf-8")))
+
+
+def test_meshflow_is_installed_with_whole_requirements():
+    assert {"pyzmq", "py-spy"} <= {Requirement(each).name for each in ourselves().packages}
