@@ -24,7 +24,7 @@ from pathlib import PosixPath, WindowsPath
 from traceback import walk_stack
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import cloudpickle
 
@@ -606,14 +606,14 @@ def guard_classes() -> None:
 
 
 @contextmanager
-def functions_by_value() -> Iterator[list[CodeType]]:
-    """The code of the functions that pickles bring within the block."""
-    internals, found = cloudpickle.cloudpickle, list[CodeType]()
+def functions_by_value() -> Iterator[WeakSet[FunctionType]]:
+    """The functions that pickles bring within the block, as long as they exist."""
+    internals, found = cloudpickle.cloudpickle, WeakSet[FunctionType]()
     original = internals._make_function
 
-    def make_function(code: CodeType, *more: object) -> object:
-        found.append(code)
-        return original(code, *more)
+    def make_function(*arguments: object) -> object:
+        found.add(function := original(*arguments))
+        return function
 
     internals._make_function = make_function
     try:

@@ -600,9 +600,12 @@ SPECTRA = """
 from pathlib import Path
 from meshflow import task, workflow
 
+def width():
+    return 1 / 0
+
 class Spectrum:
     def norm(self):
-        return self.height / 0
+        return self.height * width()
 
 @task
 def read(name):
@@ -874,3 +877,13 @@ def test_new_file_does_not_change_the_argument_in_silence(calm: RealMesh, tmp_pa
     calm.write("loop.py", script.replace("sleep(0)", "sleep(0.001)"))
     code, output = typing(calm, "", "debug", run.id, "one_2")
     assert (code, bool(re.search(r"it is now named 'one_3'.*ValueError.*bad", output, re.DOTALL))) == (3, True), output
+
+
+def test_it_says_that_a_cached_task_may_draw_other_numbers(calm: RealMesh) -> None:
+    source = "from meshflow import task, workflow\n@task(cache=True)\ndef once():\n    return 'only here'\n"
+    script = calm.write("kept.py", source + "@workflow\ndef kept():\n    return once()\n")
+    told = []
+    for _ in range(2):
+        assert (run := calm.client().submit(script)).wait(PATIENCE_S) is State.COMPLETED
+        told.append("its result was kept from an earlier run" in typing(calm, "", "debug", run.id, "once")[1])
+    assert told == [False, True]

@@ -6,6 +6,7 @@ Invariants:
 """
 
 import copy
+import gc
 import json
 import linecache
 import os
@@ -103,15 +104,17 @@ class Replay:
     def _reading_inputs(self, caught: type[Exception]) -> Iterator[None]:
         """A value may need packages of its node that the script does not import, and may bring code of the script."""
         try:
-            with functions_by_value() as codes, unpickling_with(self._classes):
+            with functions_by_value() as functions, unpickling_with(self._classes):
                 yield
         except MeshflowError:
             raise
         except caught as problem:
             raise unreadable("an input of the task", problem) from None
-        own = [each for each in codes if os.path.isabs(each.co_filename) and not is_installed(each.co_filename)]
-        names = {each.co_qualname for each in own if each.co_qualname.partition(".")[0] not in self._classes}
-        if names and self._has_changed:
+        if not (functions and self._has_changed):
+            return
+        gc.collect()  # Those of the classes that were replaced are not used.
+        files = {each.__qualname__: each.__code__.co_filename for each in functions}
+        if names := [name for name, file in files.items() if os.path.isabs(file) and not is_installed(file)]:
             self._tell(
                 f"warning: its inputs bring the code of the run, so edits do not count in {listed(sorted(names))}; "
                 "they do after a retry, and in a module beside the script"
