@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 import traceback
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -139,7 +140,7 @@ def _warn_of_dates(workflow: Workflow) -> None:
                 )
 
 
-class LoadTask(BaseTask):
+class LoadTask(BaseTask, ABC):
     """What all kinds of workflows share."""
 
     row: Mapping[str, object] = {}
@@ -180,8 +181,9 @@ class LoadTask(BaseTask):
                     raise
                 time.sleep(_RETRY_DELAY_S)
 
+    @abstractmethod
     def _pack(self) -> Submission:
-        raise NotImplementedError
+        """The workflow as it is now."""
 
     def _store(self, client: Session, run: RunId, result: Submission) -> None:
         marker = dag_run_id(run, _DEFINITIONS)

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from meshflow.core.owner import setbacks
 from meshflow.core.run import notes
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor, ExecutorPool
@@ -191,8 +192,9 @@ def test_dead_or_missing_kernel_fails_task(run: Run, tmp_path: Path) -> None:
     write(tmp_path / "x.ipynb", "a = 1", "import os; os._exit(1)")
     with pytest.raises(StepFailed, match="the kernel died in code cell 2"):
         run(NotebookTask("task", "x.ipynb", workspace=tmp_path))
-    with pytest.raises(StepFailed, match="this node has no kernel 'forth'; choose by kernel=: 'python3'"):
+    with pytest.raises(StepFailed, match="this node has no kernel 'forth'; choose by kernel=: 'python3'") as caught:
         run(NotebookTask("task", "x.ipynb", kernel="forth", workspace=tmp_path))
+    assert setbacks._refusal(str(caught.value)), "another host may have it, so the task goes on there"
 
 
 def test_kernel_startup_failure_is_reported_briefly(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

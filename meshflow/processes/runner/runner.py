@@ -197,9 +197,9 @@ class TaskRunner:
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
         self._running: JobOptions | None = None
+        """The options of the task whose own code has begun; None: it is still being loaded."""
         self._is_staged = False
         """Whether the running task works in a folder of its own."""
-        """The options of the task whose own code has begun; None: it is still being loaded."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
 
