@@ -884,6 +884,7 @@ def test_it_says_that_a_cached_task_may_draw_other_numbers(calm: RealMesh) -> No
     script = calm.write("kept.py", source + "@workflow\ndef kept():\n    return once()\n")
     told = []
     for _ in range(2):
-        assert (run := calm.client().submit(script)).wait(PATIENCE_S) is State.COMPLETED
+        run = calm.client().submit(script)
+        assert run.wait(PATIENCE_S) is State.COMPLETED
         told.append("its result was kept from an earlier run" in typing(calm, "", "debug", run.id, "once")[1])
     assert told == [False, True]
