@@ -127,7 +127,7 @@ $(VENV)/.plain: setup.cfg pyproject.toml | $(VENV)/bin/python
 	@$(BIN)/python -m compileall -q meshflow
 	@touch $@
 
-# The tests need uv anyway, and it installs their packages in a third of pip's time. It does not read pip's settings, so
+# The tests need uv anyway, and it installs their packages much faster than pip. It does not read pip's settings, so
 # pip does the work if it has an index of its own, and also if uv fails.
 # pytest compiles the tests when it first collects them: once here, not in each worker. Errors show when they run.
 $(VENV)/.test: setup.cfg pyproject.toml | $(VENV)/bin/python

@@ -39,11 +39,22 @@ def test_usage_includes_subprocesses_of_task(bench, tmp_path):
     assert bench.run(busy(0)).usage.peak_bytes < 100 * MB
 
 
-def test_usage_includes_workers_that_outlive_the_task(bench):
+MEETING = """
+import os
+os.mkdir(f"{folder}/{os.getpid()}")
+while len(os.listdir(folder)) < 2:
+    pass
+"""
+
+
+def test_usage_includes_workers_that_outlive_the_task(bench, tmp_path):
+    (folder := tmp_path / "workers").mkdir()
+    source = MEETING + BUSY.format(150 * MB).replace("0.1", "1.0")  # So no worker takes both calls.
+
     def fit(*_):
         from joblib import Parallel, delayed
 
-        Parallel(n_jobs=2)(delayed(exec)(BUSY.format(150 * MB).replace("0.1", "1.0"), {}) for _ in range(2))
+        Parallel(n_jobs=2)(delayed(exec)(source, {"folder": str(folder)}) for _ in range(2))
 
     usage = bench.run(fit).usage
     assert usage.cpu_s >= 2.0

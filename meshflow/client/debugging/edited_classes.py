@@ -21,7 +21,7 @@ def dump_classes(script: Script) -> dict[str, bytes]:
     with script.import_context():
         for name, value in [*vars(script.module).items()]:
             if isinstance(value, type) and value.__name__ == name and counts[name] == 1:
-                with suppress(Exception):  # Then its objects cannot be inputs either.
+                with suppress(Exception):  # Then its objects keep their class, and the user is warned.
                     found[name] = pickler.dumps(value)
     return found
 
