@@ -124,10 +124,6 @@ class Settled(Struct, tag=127):
     shards: tuple[int, ...]
 
 
-class AskTogether(Struct, tag=128):
-    """From a keeper of build 8 that has found a layout with several shards. It is ignored."""
-
-
 class Change(NamedTuple):
     """A request that has changed keys, and all data that determines its effect."""
 
@@ -309,7 +305,6 @@ KeyspaceMessage = (
     | Decided
     | AskToKeep
     | Settled
-    | AskTogether
     | Follow
     | Followed
     | ShardData

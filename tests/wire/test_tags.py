@@ -61,7 +61,7 @@ FROZEN = """
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
 
-RETIRED = ("134",)
+RETIRED = ("128", "134")
 """The rows of messages that no supported release sends."""
 
 STORED = {

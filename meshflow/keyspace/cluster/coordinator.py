@@ -15,7 +15,6 @@ from meshflow.protocol.keyspace_messages import (
     Accepted,
     AskAccept,
     AskLayout,
-    AskTogether,
     AskToKeep,
     AskVote,
     Decided,
@@ -38,7 +37,7 @@ STARTUP_S = 2.0
 _COMPARE_S = 5.0
 """The pause between two checks whether others know a newer layout."""
 
-CoordinatorMessage = Accepted | AskAccept | AskLayout | AskToKeep | AskTogether | AskVote | Decided | Settled | Vote
+CoordinatorMessage = Accepted | AskAccept | AskLayout | AskToKeep | AskVote | Decided | Settled | Vote
 SendMessage = Callable[[NodeId, CoordinatorMessage], None]
 
 
@@ -171,8 +170,6 @@ class Coordinator:
             case Settled(number=number):
                 if number == self.layout.number:
                     self._is_settled = self._needs_review = True
-            case AskTogether():
-                pass  # No living keeper has a part of the keys.
 
     def flush(self, now: float) -> None:
         """Perform everything that is due."""
