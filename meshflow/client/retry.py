@@ -44,9 +44,9 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
-from meshflow.session.runs.data import fetcher, for_nodes, save_data
+from meshflow.session.runs.data import fetcher, save_data
 from meshflow.session.runs.handle import RunHandle
-from meshflow.session.runs.placement import placed_like, refuse_older_nodes
+from meshflow.session.runs.placement import placed_like
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
@@ -114,7 +114,6 @@ class PlannedRetry:
             inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
         forced = [again] if isinstance(again, str) else list(again)
         if remake:
-            refuse_older_nodes(client.mesh, "--remake")
             forced.append(OTHER_VERSIONS)
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
@@ -216,7 +215,7 @@ class _Reloader:
             given = {name: self._argument(name) for name in submitted.given} | dict(changes)
         declared = Environments(self._old_spec.environment if self._old_spec else "")
         with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
-            packed = for_nodes(self._pack(submitted, given, changes), self._client.mesh)
+            packed = self._pack(submitted, given, changes)
         packed = placed_like(packed, self._old_spec, self._client.mesh)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted

@@ -229,7 +229,7 @@ class Schedules:
         deferred: Sequence[str] = (),
     ) -> "Submission":
         placement = Placement(current_folder(), bool(here), pool or "")
-        check_placement(submission, placement, self._client.mesh, is_schedule=True)
+        check_placement(submission, placement, self._client.mesh)
         return placed(with_loader(submission, variables or {}, deferred), placement)
 
     def _create(

@@ -84,7 +84,6 @@ def test_all_calls_of_a_function_or_step_share_their_limit() -> None:
 
     (made,) = Workflow.from_function(flow).make_dags({}).values()
     assert [*map(limit_of, made.spec().limits)] == [Limit(2, 100, 60.0, "<lambda>"), Limit(2, 0, 0.0, "get")]
-    assert made.spec().new_features == ["concurrency and rate"]
     assert get.options(rate="5/s").fingerprint_parts() == get.fingerprint_parts()
 
 

@@ -31,7 +31,7 @@ _LOG = logging.getLogger(__name__)
 
 
 def placed(submission: Submission, placement: Placement) -> Submission:
-    """The submission for this place. Its dags must be final (`data.for_nodes`)."""
+    """The submission for this place."""
     dags = submission.dags
     if placement.is_here:
         dags = {name: _in_folder(dag, placement.folder) for name, dag in dags.items()}
@@ -44,7 +44,7 @@ def placed(submission: Submission, placement: Placement) -> Submission:
 
 def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
     """The submission for the place of an earlier one. Raises: as `check_placement`."""
-    _check_features(submission, mesh)
+    _warn_of_repeated_limits(submission)
     if spec is None or spec.placement is None:
         return submission
     if spec.placement.pool:
@@ -56,11 +56,10 @@ def remaking(submission: Submission, mesh: Mesh) -> Submission:
     """The submission that makes those results again which were made with other versions than would run now.
 
     Raises:
-        UsageError: nodes would ignore this.
+        UsageError: it is a flow of flows.
     """
     if submission.has_parts:
         raise UsageError("a flow of flows packs its flows only when it runs; use --remake on each of them")
-    refuse_older_nodes(mesh, "--remake")
     return dataclasses.replace(submission, dags=_forcing(submission.dags, OTHER_VERSIONS))
 
 
@@ -68,17 +67,7 @@ def _forcing(dags: dict[str, DagDefinition], word: str) -> dict[str, DagDefiniti
     return {name: replace(dag, spec=replace(dag.spec, forced=(*dag.spec.forced, word))) for name, dag in dags.items()}
 
 
-def refuse_older_nodes(mesh: Mesh, options: str) -> None:
-    """Raises:
-    UsageError: some nodes do not know these options.
-    """
-    if old := ", ".join(each.name for each in mesh.living() if each.is_older):
-        raise UsageError(f"older nodes would ignore {options}; upgrade {old}")
-
-
-def _check_features(submission: Submission, mesh: Mesh) -> None:
-    if features := {name: None for dag in submission.dags.values() for name in dag.spec.new_features}:
-        refuse_older_nodes(mesh, ", ".join(features))
+def _warn_of_repeated_limits(submission: Submission) -> None:
     counts = Counter(limit for dag in submission.dags.values() for limit in dag.spec.limits)
     for limit, count in counts.items():
         if count > 1:
@@ -112,9 +101,8 @@ def _queues(dags: Iterable[DagDefinition]) -> set[str]:
     return {each.queue for dag in dags for each in Tasks.of(dag.spec.tasks).kinds()}
 
 
-def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *, is_schedule: bool = False) -> None:
-    """Warns if it names no pool, although the choice makes a difference. The tasks of schedules and of flows are packed
-    by nodes, which must know placements.
+def check_placement(submission: Submission, placement: Placement, mesh: Mesh) -> None:
+    """Warns if it names no pool, although the choice makes a difference.
 
     Raises:
         UsageError: its tasks cannot run in this place.
@@ -122,13 +110,7 @@ def check_placement(submission: Submission, placement: Placement, mesh: Mesh, *,
     name, members = submission.spec.name, mesh.living()
     if placement.is_here and not placement.folder:
         raise UsageError(f"workflow {name!r} cannot start here, because the current folder no longer exists")
-    _check_features(submission, mesh)
-    if placement.is_traced:
-        refuse_older_nodes(mesh, "--trace")
-    if placement.only:
-        refuse_older_nodes(mesh, "--only")
-    if (placement.is_here or placement.pool) and (submission.has_parts or is_schedule):
-        refuse_older_nodes(mesh, "--here and --pool")
+    _warn_of_repeated_limits(submission)
     if not placement.pool and sum(len(each.pools) for each in members) < 2:
         return
     pools = {each.name: each.value for each in pools_in(mesh.perform([POOLS.all()])[0]) if not each.value.is_closed}
