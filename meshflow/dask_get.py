@@ -36,7 +36,6 @@ from meshflow.client.local_mesh import shared_client
 from meshflow.errors import PickleFailed
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.moved import stored_as
-from meshflow.pickling import pickler
 from meshflow.protocol.member import Member
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.references import HeldResult
@@ -122,8 +121,6 @@ class _Computation:
         self._names = {member.id: member.name for member in members}
         homes: dict[NodeId, Any] = {node: {**options, "home": node} for node in (NO_NODE, *self._names)}
         self._scopes = {node: client.options(**each) for node, each in homes.items()}
-        has_older = any(member.is_older for member in members)
-        self._run: Any = pickler.by_value(dask_task.run) if has_older else dask_task.run
         self._is_spread = any(member.host != socket.gethostname() for member in members)
         self._siblings = siblings(plan.graph) if self._is_spread else {}
         self._homes: dict[Any, NodeId] = {}
@@ -167,7 +164,7 @@ class _Computation:
         held = {each: value.future for each, value in data.items() if type(value) is _OnNode}
         here = {each: value for each, value in data.items() if each not in held}
         scope = self._scopes[self._homes.get(key, NO_NODE)]
-        future = scope.submit(NamedFunction(self._run, key_split(key)), task, here, held, stamps)
+        future = scope.submit(NamedFunction(dask_task.run, key_split(key)), task, here, held, stamps)
         if key in self._plan.wanted:
             future._want()
         self.pending.add(future)

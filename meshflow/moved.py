@@ -279,7 +279,7 @@ _DEFINITIONS = {
     "core.caller.call_batches": "Line:CallQueue",
     "core.caller.lease_supply": "Feed:SendCalls HangUp:EndLease Leasing:LeaseSupply",
     "core.caller.leases": "Reach:LeaseControl",
-    "core.caller.outcomes": "Ended:CallResults stranded:old_nodes_error too_large:too_large_error",
+    "core.caller.outcomes": "Ended:CallResults too_large:too_large_error",
     "core.caller.waiting_calls": "Turns:RoundRobin",
     "core.dispatch.dispatch": "Handout:Allotment",
     "core.notices": "Late:LongWait of_end:end_notice of_wait:wait_notice",

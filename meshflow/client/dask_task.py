@@ -1,4 +1,4 @@
-"""What a task process does for one task of Dask. Older nodes get this module by value, so it imports no other one."""
+"""What a task process does for one task of Dask."""
 
 import errno
 import os

@@ -90,8 +90,8 @@ class Inspector:
     def _ask_nodes(
         self, used: Iterable[tuple[str, Dependency]], look: _Look, wait_s: float, unseen: str | None = None
     ) -> dict[Dependency, str]:
-        """The changes among what was used on each host. What no inspector can tell is left to `look` in a task, which
-        older nodes run too. If that gets no slot, the state is `unseen`."""
+        """The changes among what was used on each host. What no inspector can tell is left to `look` in a task.
+        If that gets no slot, the state is `unseen`."""
         by_host: dict[str, list[Dependency]] = {}
         for host, each in dict.fromkeys(used):
             by_host.setdefault(host, []).append(each)
@@ -175,7 +175,7 @@ def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
 
 
 def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
-    """As `Inspector.differences`, for files outside the snapshot. Older nodes know it by this name."""
+    """As `Inspector.differences`, for files outside the snapshot. Nodes of 0.3.0 know it by this name."""
     return differences_on_host(wanted)
 
 

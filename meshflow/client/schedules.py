@@ -31,10 +31,11 @@ from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, as_schedule
 from meshflow.protocol.graph import Placement
-from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, WatchStatus
+from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, State, WatchStatus
 from meshflow.protocol.requests import (
     CreateRun,
     GetBlob,
+    ListRuns,
     LoadRun,
     PutBlob,
     Refused,
@@ -57,6 +58,9 @@ if TYPE_CHECKING:
 _LOCAL_TIME = Path("/etc/localtime")
 """A link to the time zone file on nearly every Linux. It is missing on hosts that use UTC."""
 
+_SEARCHED_COUNT = 1000
+"""Retries of a run are searched among so many of the newest runs of its workflow."""
+
 
 class Plan(Struct):
     """The current state of one schedule."""
@@ -70,7 +74,7 @@ class Plan(Struct):
     next_at: datetime | None
     """The time of the next run, in the time zone of the schedule; None: it is paused, or a watch."""
     last: RunRecord | None
-    """The last run; None: there was no run yet, or it was removed."""
+    """The last run, or its newest retry if it did not complete; None: there was no run yet, or it was removed."""
     reason: Reason
     """Why it starts no run now."""
     existing_count: int = 0
@@ -261,10 +265,23 @@ class Schedules:
         reports = [wire.decode(WatchStatus, blob) if isinstance(blob, bytes) else None for blob in blobs]
         pairs = list(zip(entries, reports, strict=True))
         last = perform([LoadRun((status and status.last_run) or last_run(entry)) for entry, status in pairs])
-        return [
+        plans = [
             _plan(entry, run if isinstance(run, RunRecord) else None, status)
             for (entry, status), run in zip(pairs, last, strict=True)
         ]
+        return [plan if plan.last is None else replace(plan, last=self._newest_retry(plan.last)) for plan in plans]
+
+    def _newest_retry(self, run: RunRecord) -> RunRecord:
+        """The run itself if it is open, has completed, or has no retry."""
+        if not run.state.is_final or run.state is State.COMPLETED:
+            return run
+        listed = self._client.ask(ListRuns(workflows_only=True, workflow=run.workflow, limit=_SEARCHED_COUNT))
+        tries = {run.run}
+        for each in reversed(listed if isinstance(listed, tuple) else ()):
+            if each.retry_of in tries:
+                tries.add(each.run)
+                run = each
+        return run
 
     def explain(self, reference: str) -> Reason:
         """Why a schedule starts no run now. Raises: as `remove`."""

@@ -53,12 +53,6 @@ def _import_error(exc: BaseException | None) -> ImportError | None:
     return None
 
 
-def is_in_environment(digest: str) -> bool:
-    """Whether the running job has the declared environment with this digest."""
-    environment = profile_of(profile).environment
-    return environment is not None and environment.digest == digest
-
-
 def advice() -> str:
     """What to do about a missing package, if the running job has a declared environment; otherwise empty."""
     environment = profile_of(profile).environment

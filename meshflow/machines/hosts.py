@@ -236,7 +236,7 @@ def _new_words(mesh: str, name: str, places: Sequence[str], folder: str) -> list
 
 
 def _words_of_first_node(visit: Visit) -> list[str]:
-    """The release before has noted only the chosen options, so not a key or a store of its settings."""
+    """Version 0.2.0 has noted only the chosen options, so not a key or a store of its settings."""
     node = visit.kept["node"]
     if not (visit.kept["keys"] and node["address"] and (visit.kept["has_store"] or "--store" in node["options"])):
         raise UsageError("an older version has started its node; type there: meshflow up")

@@ -75,7 +75,7 @@ def local_words(config: Config, typed: Sequence[str] = (), toward: str = "") -> 
 
 
 def _words_of_added_node(mesh: str, folder: str) -> list[str]:
-    """The release before has noted only the chosen options. With any `--join`, a node begins no store."""
+    """Version 0.2.0 has noted only the chosen options. With any `--join`, a node begins no store."""
     node = node_process.noted(folder)
     own, name = parse_address(node["address"] or _ANY, 0), unquote(local_name(mesh)).rpartition("@")[2]
     seed = own

@@ -29,7 +29,7 @@ def entry_for(name: str) -> dict[str, Any]:
 
 
 def read(mesh: str) -> dict[str, dict[str, Any]]:
-    """The entries by name. The release before has noted only a Python, and on the other hosts their `origin`."""
+    """The entries by name. Version 0.2.0 has noted only a Python, and on the other hosts their `origin`."""
     origin = own_node(state_folder(mesh)).get("origin")
     entries = {f"@{origin}": entry_for(origin)} if origin else {}
     for path in sorted(_folder(mesh).glob("[!.]*")):

@@ -129,7 +129,7 @@ def up_nodes(state: Path) -> list[dict[str, Any]]:
 
 
 def own_node(state: Path) -> dict[str, Any]:
-    """The one of `up_nodes` that belongs to this host; empty: none. The release before may have begun a second mesh
+    """The one of `up_nodes` that belongs to this host; empty: none. Version 0.2.0 may have begun a second mesh
     beside the one that the host was added to."""
     own = [each for each in up_nodes(state) if each["host"] == socket.gethostname()]
     return max(own, key=lambda each: (is_running(each), each["word"]), default={})

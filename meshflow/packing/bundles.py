@@ -26,7 +26,7 @@ from itertools import repeat
 from types import FunctionType
 from typing import Any
 
-from meshflow.errors import PickleFailed, UsageError, WorkflowImportError
+from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, process_environment
 from meshflow.interpreter.byte_code import makes_calls
@@ -73,7 +73,7 @@ _BOUND: Any = 3
 """The key which says that the tasks must not start in another folder than `FOLDER`."""
 
 _DECLARED: Any = 4
-"""The key for the digest of the declared environment of its tasks."""
+"""The key for the digest of the declared environment of its tasks, which nodes of 0.3.0 check."""
 
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
@@ -179,9 +179,7 @@ class Bundle:
         self._narrowed: Any = self._tasks.pop(_NARROWED, {})
         instances: Any = self._tasks.pop(_INSTANCES, {})
         self._instances: dict[str, bytes] = instances
-        declared: Any = self._tasks.pop(_DECLARED, "")
-        if declared and importer.provider is not None and not misfit.is_in_environment(declared):
-            raise UsageError("the node that manages this run is too old for environment=; upgrade it, and retry")
+        self._tasks.pop(_DECLARED, None)
         self._last_code: Sequence[object] = ()
         self._environment: Any = self._tasks.pop("", {})
         self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})

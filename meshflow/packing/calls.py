@@ -29,7 +29,6 @@ from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
 from meshflow.packing.references import ChainedArguments, dump_references
 from meshflow.pickling import buffers, pickler, random_streams
-from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.buffers import BorrowedValue, MovingFile
 from meshflow.pickling.error_copies import USER_ERRORS, pickle_error, unpickle_error
 from meshflow.pickling.pickler import ValueRefused
@@ -103,11 +102,6 @@ class CodeData:
 
     def __len__(self) -> int:
         return len(self.value)
-
-    def whole_code(self, code: bytes) -> bytes:
-        """The code with the function in it, for older nodes."""
-        flat = self.value if isinstance(self.value, bytes) else self.value.flatten()
-        return pickler.dump_simple(DeferredCall(buffers.load, flat)) + code
 
 
 def dump_function(

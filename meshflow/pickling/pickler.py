@@ -295,12 +295,6 @@ def shipped_by_value(modules: Iterable[ModuleType]) -> Iterator[None]:
             cloudpickle.unregister_pickle_by_value(module)
 
 
-def by_value(function: Callable[..., object]) -> arrays.DeferredCall:
-    """What is unpickled as this function, also where its module does not exist."""
-    with shipped_by_value([sys.modules[function.__module__]]):
-        return arrays.DeferredCall(pickle.loads, cloudpickle.dumps(function, PROTOCOL))
-
-
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Ships a module by value if it cannot be imported by its name, such as one that lies next to a script.
 

@@ -11,7 +11,7 @@ def abort_watch(task_signal: TaskSignal) -> StopSignal | None:
     def is_aborted() -> bool:
         try:
             return task_signal.is_aborted
-        except RequestFailed:  # A node of version 0.1.0 manages the run.
+        except RequestFailed:  # The attempt or its node has ended.
             return False
 
     fileno = task_signal.stop_fileno()

@@ -243,7 +243,7 @@ class Exchange:
             request.sizes.append(request.moved_bytes)
         if len(request.sizes) > _CRAWL_ASKS and request.key in self.crawling:
             self._slow_until[request.holder] = self._loop.time() + _SLOW_S
-            self._node.send(request.holder, AskBlob(0, request.run, "", True, is_crawling=True))  # Old nodes ignore it.
+            self._node.send(request.holder, AskBlob(0, request.run, "", True, is_crawling=True))
         request.ask_count += 1
         may_detour = is_overdue and not (request.origin or request.is_for_store)
         if may_detour and (gateway := self._node.gateway_to(request.holder)):
@@ -365,7 +365,7 @@ class Exchange:
         self._closed_until[request.holder] = now + _CLOSED_S
         request.break_count += 1
         if request.break_count > _DIRECT_ASKS or (request.referrer and not is_calls(request.run)):
-            self._complete(number, None)  # An older node sends no pieces.
+            self._complete(number, None)
             return
         request.is_for_store = not is_calls(request.run)
         self._turn_to(number, request.holder)

@@ -3,8 +3,6 @@
 From `MIN_FILE_BYTES`, a node with the embedded store uses a file (`store/value_files.py`), and a node without the store
 lets such a node do this, which fetches or sends the value as nodes exchange theirs (`StoreProxy`). If that is not
 possible, and for smaller values, they use requests.
-
-Invariant: no file is written while an older node uses the store directly, because it would take the value for lost.
 """
 
 import asyncio
@@ -112,8 +110,7 @@ class StoredValues:
         self._storing.setdefault(key, []).append(then)
         if len(self._storing[key]) > 1:
             return
-        nodes = self._node.membership.nodes()
-        if len(memory_file) >= MIN_FILE_BYTES and not any(each.is_older for each in nodes if each.has_store):
+        if len(memory_file) >= MIN_FILE_BYTES:
             self._large.put_file(run, key, memory_file, filed)
         else:
             filed(False)

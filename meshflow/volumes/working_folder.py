@@ -172,7 +172,7 @@ def _would_show_lock(folder: Path) -> bool:
     match folder.name.removeprefix(_PREFIX).partition("-")[0].split("."):
         case [host, boot, mount]:
             return mount == own_mount if boot == own_boot else host == own_host
-        case _:  # An older node has made it.
+        case _:  # A node before version 0.3.0 has made it.
             return is_local(folder)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, cast
 
-from meshflow.core.caller.call_batches import Call, Function
+from meshflow.core.caller.call_batches import Call, Function, SerializedBatch
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.caller.leases import LeaseControl
@@ -24,11 +24,16 @@ ONCE = Function("once's code", "once", at_most_once=True)
 CODE = b"code"
 
 
+def serialize(calls: Sequence[Call], node: NodeId) -> SerializedBatch:
+    """Calls whose arguments are all in their message."""
+    return SerializedBatch(tuple(cast(bytes, call.data) for call in calls))
+
+
 class Calling:
     """A client, and what it sends. No node is on its host, so it has no leases."""
 
     def __init__(self, *nodes: NodeId, **settings: Any) -> None:
-        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(LeaseControl, None))
+        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(LeaseControl, None), serialize)
         self.sent: list[Send] = []
         self._numbers: dict[NodeId, int] = {}
         self.meet(*nodes)

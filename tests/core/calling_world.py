@@ -29,6 +29,7 @@ from meshflow.protocol.messages import Finished, Message, Returned
 from meshflow.protocol.records import State, Value
 from meshflow.store.memory import MemoryStore
 from tests.core.builders import dag, member
+from tests.core.calling import serialize
 from tests.core.calling_actors import Client, Host, Lines, Process, bytes_of, code_of, started_part
 from tests.core.owning import Blueprints
 
@@ -84,7 +85,7 @@ class World:
         """A client that knows all nodes; those whose names begin with one of `near` are of its host."""
         lines: dict[int, Process] = {}
         settings = CallerSettings(max_losses=1000, max_out=max_out)
-        client = Client(NodeId(name), Caller(NodeId(name), settings, SOCKET + name, Lines(lines)))
+        client = Client(NodeId(name), Caller(NodeId(name), settings, SOCKET + name, Lines(lines), serialize))
         client.near, client.lines = near, lines
         client.knows = list(self.hosts)
         self._meet(client, [host.node.membership.me for host in self.hosts.values()])

@@ -11,7 +11,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import BatchJob, LeaseJob
 from tests.core.builders import ANN
-from tests.core.calling import CLIENT, Calling
+from tests.core.calling import CLIENT, Calling, serialize
 
 
 class Leased(Calling):
@@ -29,7 +29,7 @@ class Leased(Calling):
         self.shown: dict[int, list[bytes]] = {}
         """Results of packets that run."""
         limit = {"max_message_bytes": 2 * MARGIN_BYTES, **settings}
-        self.caller = Caller(CLIENT, CallerSettings(**limit), "socket", self)
+        self.caller = Caller(CLIENT, CallerSettings(**limit), "socket", self, serialize)
         self.caller.lease_supply.set_local(near)
         self.meet(*(nodes or (ANN,)))
 

@@ -103,21 +103,20 @@ def test_code_counts_for_the_size_of_a_message() -> None:
     assert [list(work.codes) for work in calling.pop(ANN, Work)] == [[SQUARE.digest], [ONCE.digest]]
 
 
-def test_oversized_call_for_older_nodes_fails_immediately_without_affecting_others() -> None:
+def test_call_that_exceeds_a_message_fails_without_affecting_others() -> None:
     calling = Calling(ANN, max_message_bytes=2 * MARGIN_BYTES)
-    room = MARGIN_BYTES - len(CODE)
-    small, large = calling.add(bytes(room), bytes(room + 1))
+    small, large = calling.add(bytes(MARGIN_BYTES), bytes(2 * MARGIN_BYTES))
+    calling.grant(ANN, 2)
     (ended,) = calling.pop_ended()
     assert ended.calls == (large,)
-    assert "upgrade them" in ended.reason
     assert "max_message_bytes" in ended.reason
-    calling.grant(ANN, 2)
     assert [len(job.calls[0]) for job in calling.jobs(ANN)] == [len(small.data)]
 
 
 def test_caller_is_idle_after_its_only_call_is_rejected_as_oversized() -> None:
     calling = Calling(ANN, max_message_bytes=2 * MARGIN_BYTES)
     calling.add(bytes(2 * MARGIN_BYTES))
+    calling.grant(ANN, 1)
     assert calling.caller.is_idle
     assert len(calling.pop_ended()) == 1
 

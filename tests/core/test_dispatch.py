@@ -10,7 +10,6 @@ from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSetti
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
-from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, member
 
 SETTINGS = DispatchSettings(reoffer_s=1.0, fanout=2, max_offers=8, spread_s=0.002, resync_s=2.0)
@@ -55,7 +54,7 @@ def test_a_long_job_is_not_sent_to_a_full_node_unless_it_insists() -> None:
         def count_at(self, node: NodeId) -> int:
             return 100
 
-    made = dispatcher(member(ANN, build=BUILD), waiting=2)
+    made = dispatcher(member(ANN), waiting=2)
     made.demand(ANN, granted=3, received=0, now=0.0)
     assert made.assign(0.0, runs={RUN: Full()}) == [Allotment(ANN, (), backlog=2, forfeited=3)]
     made.demand(ANN, granted=4, received=3, now=0.1)  # Its tasks have lent a slot.
@@ -73,7 +72,7 @@ def test_short_jobs_are_dealt_together_up_to_a_long_one() -> None:
         def count_at(self, node: NodeId) -> int:
             return 100
 
-    made = dispatcher(member(ANN, build=BUILD), waiting=60)
+    made = dispatcher(member(ANN), waiting=60)
     made.demand(ANN, granted=55, received=0, now=0.0)
     assert made.assign(0.0, runs={RUN: Mixed()}) == [Allotment(ANN, jobs(50), backlog=10, forfeited=5)]
     assert len(asked) < 60
@@ -399,8 +398,8 @@ def test_node_that_revokes_unused_credit_gets_offer_again_immediately() -> None:
 MB = 1_000_000
 
 
-def on_two_hosts(bobs_build: int = BUILD) -> Dispatcher:
-    return dispatcher(member(ANN, host="a", slots=1, build=BUILD), member(BOB, host="b", slots=1, build=bobs_build))
+def on_two_hosts() -> Dispatcher:
+    return dispatcher(member(ANN, host="a", slots=1), member(BOB, host="b", slots=1))
 
 
 def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes() -> None:
@@ -419,12 +418,11 @@ def test_on_one_host_no_slot_waits_for_a_home() -> None:
     assert made.upcoming() == []
 
 
-@pytest.mark.parametrize("build", [BUILD, 8])
-def test_the_next_job_of_each_node_is_announced_once_unless_the_node_is_too_old(build: int) -> None:
-    made = on_two_hosts(build)
+def test_the_next_job_of_each_node_is_announced_once() -> None:
+    made = on_two_hosts()
     made.push_tasks(RUN, [0, 1], "task", 0, ANN, home_bytes=8 * MB)
     made.push_tasks(RUN, [2, 3], "task", 0, BOB, home_bytes=8 * MB)
-    assert made.upcoming() == [(ANN, Waiting(RUN, 0)), (BOB, Waiting(RUN, 2))][: 1 + (build == BUILD)]
+    assert made.upcoming() == [(ANN, Waiting(RUN, 0)), (BOB, Waiting(RUN, 2))]
     made.demand(ANN, 1, 0, 0.0)
     made.assign(0.0)
     assert made.upcoming() == [(ANN, Waiting(RUN, 1))]

@@ -7,7 +7,6 @@ from meshflow.core.dispatch.fits import Fits
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.software import AskFit, Fit, FitAnswer, Grade, Package, Role, Software, compare
 from meshflow.protocol.structs import replace
-from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, member
 
 PROFILE = b"profile"
@@ -40,7 +39,7 @@ def test_module_of_another_distribution_is_not_missing() -> None:
 
 class Owner:
     def __init__(self, *members) -> None:
-        self.members = members or [replace(member(each), build=BUILD, name=each) for each in (ANN, BOB)]
+        self.members = members or [replace(member(each), name=each) for each in (ANN, BOB)]
         self.dispatcher = Dispatcher(DispatchSettings(), ME)
         self.dispatcher.set_members(self.members)
         self.fits = Fits(RUN, self.dispatcher)
@@ -97,7 +96,7 @@ def test_work_waits_a_minute_for_a_better_node_that_has_had_some(misfit) -> None
     owner.dispatcher.set_members([ann])
     owner.fits.flush(200.0)
     assert (owner.takers(), owner.fits.notes[-1].startswith("node bob leaves")) == ([], True)
-    owner.dispatcher.set_members([ann, replace(member(ME), build=BUILD)])
+    owner.dispatcher.set_members([ann, member(ME)])
     assert owner.takers() == [ME]
     owner.dispatcher.set_members([ann])
     owner.fits.flush(259.0)
@@ -127,7 +126,7 @@ def test_code_waits_for_the_only_node_that_has_loaded_it() -> None:
 
 
 def test_run_that_fits_nowhere_keeps_to_one_kind_of_node() -> None:
-    owner = Owner(*(replace(member(each), build=BUILD, name=each) for each in (ANN, BOB, ME)))
+    owner = Owner(*(replace(member(each), name=each) for each in (ANN, BOB, ME)))
     for node, version in ((ANN, "3.1"), (BOB, "1.0"), (ME, "3.1")):
         owner.hears(node, Fit(Grade.OTHER, f"gauge {version}", versions=version))
     assert (owner.takers(), owner.sends(ANN)) == ([ANN, ME], Grade.LACKING)
@@ -141,12 +140,6 @@ def test_code_that_no_node_loads_fails_and_keeps_no_other_code_away() -> None:
     assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x\nTraceback")
     assert (owner.takers(), owner.takers("other")) == ([BOB], [ANN, BOB])
     assert not owner.fits.hand_back(BOB, ("task", ""), "code", "ImportError: x")
-
-
-def test_node_that_cannot_compare_is_no_refuge() -> None:
-    owner = Owner(*(replace(member(each), build=build) for each, build in ((ANN, BUILD), (BOB, 8), (ME, BUILD))))
-    owner.hears(ANN, LACKING)
-    assert (owner.takers(), [each.to for each in owner.fits.flush(0.0)]) == ([ME], [ANN, ME])
 
 
 def test_people_and_pools_see_the_plain_queue() -> None:

@@ -10,7 +10,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Cancel, Holding, Offer, Returned
 from meshflow.protocol.records import State
 from tests.core.builders import ANN, BOB
-from tests.core.calling import CODE, GPU, ONCE, SQUARE, done, failed
+from tests.core.calling import CODE, ONCE, SQUARE, done, failed
 from tests.core.leased import Leased, data_of, made_by_mesh
 
 LARGE = bytes(MARGIN_BYTES + 1)
@@ -335,45 +335,6 @@ def test_lease_counts_towards_max_out() -> None:
 
 
 def test_oversized_call_runs_on_local_lease() -> None:
-    calling = Leased(ANN, BOB)
-    calling.grant(BOB, 1)
+    calling = Leased(ANN)
     attempt = calling.lease(LARGE)
     assert data_of(calling.fed[attempt.task]) == [[LARGE]]
-    assert calling.jobs(BOB) == []
-
-
-def test_oversized_call_for_older_nodes_fails_if_no_lease_can_run_it() -> None:
-    calling = Leased(near=())
-    calling.add(LARGE)
-    assert "max_message_bytes" in calling.pop_ended()[0].reason
-    calling = Leased()
-    calling.add(LARGE, function=ONCE)
-    calling.grant(ANN, 1)
-    assert ["max_message_bytes" in ended.reason for ended in calling.pop_ended()] == [True]
-
-
-@pytest.mark.parametrize("end", ["waits", "runs", "no door"])
-def test_oversized_call_for_older_nodes_fails_when_last_local_node_is_gone(end: str) -> None:
-    calling = Leased(ANN, BOB)
-    if end == "runs":
-        calling.lease(LARGE)
-    else:
-        calling.add(LARGE)
-    if end == "no door":
-        calling.grant(ANN, 1)
-        (job,) = calling.jobs(ANN)
-        calling.report(ANN, failed(job.attempt, "NotThere: no"))
-    else:
-        calling.meet(BOB)
-    (ended,) = calling.pop_ended()
-    assert "too old" in ended.reason
-    calling.flush()
-    assert (calling.caller.is_idle, calling.caller.unserved) == (True, {})
-
-
-def test_unserved_queues_are_reported_by_user_facing_name() -> None:
-    calling = Leased(ANN)
-    calling.add(LARGE)
-    calling.add(b"7", function=GPU)
-    calling.caller._waiting.slots = {}
-    assert calling.caller.unserved == {"task": 1, "gpu": 1}

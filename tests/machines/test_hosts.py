@@ -284,7 +284,7 @@ def test_new_options_leave_the_place_of_a_node(typed: str, expected: str) -> Non
     assert changed(earlier, typed.split()) == expected.split()
 
 
-def test_a_host_that_the_release_before_has_added_starts_its_node_with_a_seed(home: Path) -> None:
+def test_a_host_that_version_0_2_0_has_added_starts_its_node_with_a_seed(home: Path) -> None:
     folder = note_node("me%40lab2", origin="127.0.0.2", address="tcp://127.0.0.1:4700", options=["--slots", "3"])
     here, first = meshflow("up", "--dry-run").stdout.splitlines()
     assert here.endswith(f"lab2 --bind 127.0.0.1 --join tcp://127.0.0.2:4700 --key-file {folder}/mesh.key --slots 3")

@@ -98,7 +98,7 @@ def test_a_list_that_is_too_large_for_a_document_is_left_out_of_it() -> None:
         assert (len(submission.data), decode(submission.arguments["names"], "names")) == (1, names)
 
 
-def test_for_older_nodes_the_data_stays_in_the_pickles_within_their_limit() -> None:
+def test_for_schedules_the_data_stays_in_the_pickles_within_their_limit() -> None:
     values = np.arange(COUNT)
     plain = packed(lambda: use(0, values)).without_data()
     assert (plain.data, loaded(plain)[0][-1]) == ({}, COUNT - 1)

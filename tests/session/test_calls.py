@@ -8,4 +8,3 @@ def test_call_options_are_applied_to_call() -> None:
     function = prepared.call((-1,)).function
     assert (function.name, function.queue, function.priority, function.timeout_s) == ("abs", "gpu", 3, 1.5)
     assert function.at_most_once
-    assert not function.is_large

@@ -1,9 +1,6 @@
 """Dask's collections, and xarray on top of them, on a mesh of real processes."""
 
 import os
-import pickle
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -12,10 +9,8 @@ from typing import Any
 
 import pytest
 
-from meshflow.client import dask_task
 from meshflow.client.client import Client
 from meshflow.packing.calls import RemoteTraceback
-from meshflow.pickling import pickler
 from tests.system.real_mesh import local_mesh
 
 dask = pytest.importorskip("dask", minversion="2025.1")
@@ -197,11 +192,3 @@ def test_tasks_of_the_program_share_one_thread(on_mesh: Get) -> None:
     """Values from different processes bring different locks for one library, such as HDF5."""
     thread_of = dask.delayed(lambda _: time.sleep(0.02) or threading.get_ident())
     assert len(set(dask.compute(*[thread_of(threading.Lock()) for _ in range(6)], scheduler=on_mesh))) == 1
-
-
-def test_what_an_older_node_gets_needs_no_module_of_this_version() -> None:
-    code = (
-        "import pickle, sys; sys.modules['meshflow'] = None; print(pickle.load(sys.stdin.buffer)(len, {}, {}, {})[0])"
-    )
-    sent = pickle.dumps(pickler.by_value(dask_task.run))
-    assert subprocess.check_output([sys.executable, "-c", code], input=sent).strip() == b"0"

@@ -34,7 +34,7 @@ from meshflow.values.large_values import LargeValues
 LargeValues.put_file = lambda self, run, key, memory_file, then: then(False)
 main()
 """
-"""A node that saves large results by requests, as with MongoDB, or beside an older node."""
+"""A node that saves large results by requests, as with MongoDB."""
 
 LARGE = f"""
 import os, time

@@ -8,6 +8,7 @@ import pytest
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State
+from meshflow.version import OLDEST_BUILD
 from meshflow.views.nodes import NodeReport, find_problems, waiting_by_queue
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import RECORD
@@ -56,7 +57,7 @@ def test_dependence_on_embedded_store_of_one_host_is_reported(mesh: FakeMesh) ->
 
 
 def test_node_that_lacks_features_is_reported(mesh: FakeMesh) -> None:
-    mesh.bob.member = replace(mesh.bob.member, build=8)
+    mesh.bob.member = replace(mesh.bob.member, build=OLDEST_BUILD)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
     assert re.match(r"node bob has MeshFlow \S+, which lacks features of other nodes", trouble.text)

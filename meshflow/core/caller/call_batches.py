@@ -70,8 +70,6 @@ class Function(Struct):
     """Calls with a larger number are sent first."""
     timeout_s: float | None = None
     """A call that takes longer fails. None: no limit."""
-    is_large: bool = False
-    """Whether it is too large for a message, in which older nodes of other hosts would have to get it."""
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
     profile: bytes = b""
@@ -95,7 +93,7 @@ class Function(Struct):
 
     @property
     def has_references(self) -> bool:
-        """Whether only a node with references can make its calls, and no lease."""
+        """Whether its calls take or leave results on nodes, which no lease can do."""
         return bool(self.inputs) or self.is_remake
 
     @property
@@ -141,9 +139,6 @@ class LargeCode(Protocol):
 
     def __len__(self) -> int:
         """The total number of bytes."""
-
-    def whole_code(self, code: bytes) -> bytes:
-        """The code with the function in it."""
 
 
 Arguments = bytes | LargeArguments
@@ -258,10 +253,3 @@ class SerializedBatch(Struct):
 
 Serializer = Callable[[Sequence[Call], NodeId], SerializedBatch]
 """Serializes calls for a node. Raises OSError."""
-
-
-def serialize_whole(calls: Sequence[Call], node: NodeId) -> SerializedBatch:
-    """Calls that refer to no blob."""
-    return SerializedBatch(
-        tuple([call.data if isinstance(call.data, bytes) else call.data.flatten() for call in calls])
-    )

@@ -10,18 +10,17 @@ Invariants:
 3. If a task process died during a batch, the calls of this batch are sent one by one. So only the call that ends
    processes fails.
 4. No message exceeds `max_message_bytes`. Large arguments and results are blobs, which nodes fetch as those of tasks.
-   Older nodes get a call as a whole; if it is too large for that, and no other node serves its queue, it fails.
 """
 
 import math
 from collections import Counter
 from collections.abc import Sequence
 
-from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function, SerializedBatch, Serializer, serialize_whole
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function, SerializedBatch, Serializer
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
-from meshflow.core.caller.outcomes import CallResults, HeldValue, old_nodes_error, too_large_error
+from meshflow.core.caller.outcomes import CallResults, HeldValue, too_large_error
 from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
@@ -82,7 +81,7 @@ _INLINE_BYTES, _WANTED_BYTES = 64 * 1024, 512 * 1024
 
 class Caller:
     """The calls of the client `me`. `address` is the address to which processes on its host connect. `control` contains
-    the functions for calls that were sent to them. `serialize` is for nodes that fetch blobs."""
+    the functions for calls that were sent to them. `serialize` is for calls that go through a node."""
 
     def __init__(
         self,
@@ -90,7 +89,7 @@ class Caller:
         settings: CallerSettings,
         address: str,
         control: LeaseControl,
-        serialize: Serializer = serialize_whole,
+        serialize: Serializer,
     ) -> None:
         self.ended: list[CallResults] = []
         """Results for the shell, which removes them."""
@@ -154,17 +153,7 @@ class Caller:
         has handled all results that it has removed."""
         if may_forget and not any(each.may_go_on for each in self.ended):
             self._waiting.forget_idle()
-        room_bytes = self._room_bytes - len(code) - len(calls[0].code_data or b"")
-        large = [call for call in calls if len(call.data) > room_bytes]
-        if fitting := [call for call in calls if len(call.data) <= room_bytes] if large else calls:
-            self._waiting.add(fitting, code)
-        if large:
-            function = replace(large[0].function, is_large=True)
-            for call in large:
-                call.function = function
-            self._waiting.add(large, code)
-        if large or calls[0].function.has_references:
-            self.ended += map(old_nodes_error, self._waiting.take_unservable())
+        self._waiting.add(calls, code)
 
     def open_calls(self) -> list[Call]:
         """All calls that wait, or that nodes have."""
@@ -173,10 +162,6 @@ class Caller:
     def keep_alive(self) -> list[Effect]:
         """Show the nodes that the client is still there, so that they keep its blobs."""
         return [Send(node, ReportsAck(self._run, seen + 1)) for node, seen in self._seen.items()]
-
-    def has_references(self, node: NodeId) -> bool:
-        """Whether a node fetches the blobs of calls."""
-        return not self._dispatcher.is_older(node)
 
     def cut_short(self, calls: Sequence[Call], done_count: int) -> None:
         """Only the first calls of a batch were performed, at least one. The others are sent again as if they had
@@ -264,7 +249,6 @@ class Caller:
             self._waiting.requeue(started)
         elif not started and (report.reason.startswith(NOT_THERE) or report.is_unloadable):
             self.lease_supply.mark_unreachable(node)
-            self.set_members(self._members)
         else:
             self._fail(node, started, report)
 
@@ -296,12 +280,11 @@ class Caller:
         """Update the living members. Calls on former members are sent again."""
         alive = {member.id: None for member in members}
         self._members, guests = members, self._dispatcher.guests
-        self._waiting.set_members(members, self.lease_supply.is_local)
+        self._waiting.set_members(members)
         for node in self._active.nodes:
             if node not in alive:
                 for number, _ in self._active.at(node):
                     self._lose(self._take(number), "its node is gone", is_guest=node in guests)
-        self.ended += map(old_nodes_error, self._waiting.take_unservable())
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
 
@@ -571,18 +554,12 @@ class Caller:
         self, calls: tuple[Call, ...], code: bytes, to: NodeId
     ) -> tuple[SerializedBatch, dict[str, bytes], int] | None:
         """The calls for a node, the code that it lacks, and the size of both. None: they have failed, or wait again."""
-        function, data, is_old = calls[0].function, calls[0].code_data, not self.has_references(to)
-        if is_old and (function.is_large or function.has_references):
-            self.ended += map(old_nodes_error, calls)
-            return None
         try:
-            sent = (serialize_whole if is_old else self._serialize)(calls, to)
-            digests = self._dispatcher.codes_to_send(to, (function.digest,))
-            codes = {digest: data.whole_code(code) if is_old and data else code for digest in digests}
+            sent = self._serialize(calls, to)
         except OSError as problem:
-            self._dispatcher.forget_codes(to)
             self._lose(calls, f"it could not be sent ({problem})")
             return None
+        codes = dict.fromkeys(self._dispatcher.codes_to_send(to, (calls[0].function.digest,)), code)
         size_bytes = sum(map(len, (*sent.arguments, sent.code_data, *codes.values()))) + _BLOB_BYTES * len(sent.blobs)
         if size_bytes > self._room_bytes + MARGIN_BYTES // 2:
             self._dispatcher.forget_codes(to)

@@ -45,13 +45,3 @@ def too_large_error(call: Call, size_bytes: int, room_bytes: int) -> CallResults
         reason=f"it takes {size_bytes} bytes, and a message may have {room_bytes} (limits.max_message_bytes is "
         f"{MARGIN_BYTES} more); raise the limit on all nodes and here",
     )
-
-
-def old_nodes_error(call: Call) -> CallResults:
-    """The error for a call that older nodes cannot make."""
-    why = (
-        "it is too large for a message (limits.max_message_bytes)"
-        if call.function.is_large
-        else "it needs a result that is on a node"
-    )
-    return CallResults((call,), reason=f"{why}, and the nodes of its queue are too old for that; upgrade them")

@@ -1,7 +1,6 @@
 """The waiting calls of a client, by function, and their places in the line for credit.
 
-A place stands for a batch whose size is decided only when it is its turn. While the mesh has nodes without
-references, calls that these cannot make wait in a separate queue.
+A place stands for a batch whose size is decided only when it is its turn.
 
 Invariants:
 1. A function has as many places as its calls form batches, minus those that leases will take, within the limits of the
@@ -12,7 +11,7 @@ Invariants:
 import heapq
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
@@ -22,7 +21,6 @@ from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
-from meshflow.protocol.structs import replace
 
 _MAX_IDLE_LINES = 1024
 """The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
@@ -30,8 +28,6 @@ each call has as many functions as calls."""
 
 _MAX_IDLE_BYTES = 1024 * 1024
 """The same limit for the code of these functions, which includes the data in their closures."""
-
-_LATER = " (on upgraded nodes)"
 
 
 class WaitingCalls:
@@ -59,8 +55,6 @@ class WaitingCalls:
         self._last_number = 0
         self._delayed: list[tuple[float, int, Call, bytes]] = []
         """A heap of the calls that wait for their next attempt, with its time, and their code."""
-        self._is_mixed = False
-        """Whether a node is older (`Member.is_older`)."""
 
     @property
     def is_empty(self) -> bool:
@@ -86,8 +80,7 @@ class WaitingCalls:
         """The number of calls that wait on queues without any node, by queue."""
         counts: dict[str, int] = {}
         for function in dict.fromkeys(line.function for line in self._places.values()):
-            if self._place_queue(function) not in self.slots:
-                queue = self.queue_of(function)
+            if (queue := self.queue_of(function)) not in self.slots:
                 counts[queue] = counts.get(queue, 0) + len(self._lines[function].waiting)
         return counts
 
@@ -95,11 +88,6 @@ class WaitingCalls:
         """The queue on which the calls of a function wait, as people and pools see it."""
         is_permanent = self._dispatcher.expects_guests and function.avoids_guests
         return permanent(function.queue) if is_permanent else function.queue
-
-    def _place_queue(self, function: Function) -> str:
-        if self._is_mixed and (function.is_large or function.has_references):
-            function = replace(function, queue=function.queue + _LATER)
-        return self.queue_of(function)
 
     def line(self, function: Function) -> CallQueue:
         """The line of a function with waiting or running calls."""
@@ -171,17 +159,6 @@ class WaitingCalls:
             self._touch(line.function)
         return calls
 
-    def take_unservable(self) -> list[Call]:
-        """Remove and return the calls whose queue has only nodes that are too old for them."""
-        unservable: list[Call] = []
-        for line in self._lines.values() if self._is_mixed else ():
-            is_served = self._place_queue(line.function) in self.slots
-            if line.waiting and not is_served and self.queue_of(line.function) in self.slots:
-                unservable += line.waiting
-                line.waiting.clear()
-                self._touch(line.function)
-        return unservable
-
     def queues(self) -> dict[str, None]:
         """The lanes with waiting calls that a lease may run."""
         return {queue: None for queue in self._turns.queues if self.next_line(queue) is not None}
@@ -208,11 +185,8 @@ class WaitingCalls:
 
     # --- places ---
 
-    def set_members(self, members: Sequence[Member], is_local: Callable[[Member], bool]) -> None:
-        """Update the living members, and those of them on this host."""
-        was_mixed, self._is_mixed = self._is_mixed, any(map(_is_old, members))
-        if self._is_mixed:  # The processes of older nodes on this host map large arguments.
-            members = [_with_later_queues(each) if is_local(each) or not _is_old(each) else each for each in members]
+    def set_members(self, members: Sequence[Member]) -> None:
+        """Update the living members."""
         slots: dict[str, int] = {}
         for member in members:
             queues = member.queues if member.is_guest else (*member.queues, *map(permanent, member.queues))
@@ -222,7 +196,7 @@ class WaitingCalls:
         self.slots = slots
         expected_guests = self._dispatcher.expects_guests
         self._dispatcher.set_members(members)
-        if (self._dispatcher.expects_guests, self._is_mixed) != (expected_guests, was_mixed):
+        if self._dispatcher.expects_guests != expected_guests:
             self._drop_places()
 
     def _drop_places(self) -> None:
@@ -232,7 +206,7 @@ class WaitingCalls:
 
     def hand_back(self, node: NodeId, function: Function, reason: str) -> bool:
         """As `Fits.hand_back`."""
-        line = self._place_queue(function), function.needs
+        line = self.queue_of(function), function.needs
         return function in self._lines and self.fits.hand_back(node, line, function.digest, reason, function.profile)
 
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
@@ -294,7 +268,7 @@ class WaitingCalls:
 
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
-        queue = self._place_queue(function)
+        queue = self.queue_of(function)
         if self.fits.is_restricted or function.avoided:
             queue = self.fits.queue(queue, function.profile, function.digest, function.avoided)
         while len(line.places) < count:
@@ -374,11 +348,3 @@ class RoundRobin:
 
     def _queue_of(self, function: Function) -> str:
         return "" if self._has_one_queue else function.lane
-
-
-def _is_old(member: Member) -> bool:
-    return member.is_older and not member.is_keeper
-
-
-def _with_later_queues(member: Member) -> Member:
-    return replace(member, queues=(*member.queues, *(queue + _LATER for queue in member.queues)))

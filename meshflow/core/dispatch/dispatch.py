@@ -304,10 +304,6 @@ class Dispatcher:
         """The number of tasks that a node runs at the same time."""
         return self._records[member].slots if member in self._records else 1
 
-    def is_older(self, member: NodeId) -> bool:
-        """As in `Member`. A node that is gone may be."""
-        return member not in self._records or self._records[member].is_older
-
     def push_tasks(
         self,
         run: RunId,
@@ -344,7 +340,7 @@ class Dispatcher:
         their slots work. Each is returned once. Must be called after `assign`."""
         moved, self._moved = self._moved, {}
         found = [each for jobs, run in moved for each in jobs.upcoming(run, self.slots)]
-        return [(node, job) for node, job in found if not self.is_older(node)]
+        return [(node, job) for node, job in found if node in self._records]
 
     def _line_for(self, queue: str, new_count: int) -> _QueueState:
         line = self._lines.get(queue)
@@ -501,12 +497,11 @@ class Dispatcher:
         self._note_credit(taker, state)
 
     def _forfeit(self, taker: NodeId, made: _Round) -> None:
-        if not self.is_older(taker):
-            state = self._peers[taker]
-            made.jobs.setdefault(taker, [])
-            made.forfeited[taker] = made.forfeited.get(taker, 0) + state.credit
-            state.sent, state.sent_at, state.is_exact = state.granted, made.now, True
-            self._note_credit(taker, state)
+        state = self._peers[taker]
+        made.jobs.setdefault(taker, [])
+        made.forfeited[taker] = made.forfeited.get(taker, 0) + state.credit
+        state.sent, state.sent_at, state.is_exact = state.granted, made.now, True
+        self._note_credit(taker, state)
 
     def _backlog_for(self, peer: NodeId, now: float) -> int:
         """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no

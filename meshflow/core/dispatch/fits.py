@@ -191,8 +191,7 @@ class Fits:
         return code if code in self._unloadable or len(self._unloadable) < _MAX_CODES else "*"
 
     def _comparing(self, lines: Iterable[Line]) -> list[NodeId]:
-        serving = dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))
-        return [node for node in serving if not self._dispatcher.is_older(node)]
+        return [*dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))]
 
     def _restrict(self, kind: _Kind) -> None:
         queue, profile, code, avoided = kind

@@ -47,15 +47,9 @@ def unrestricted(queue: str) -> str:
 
 
 def best_of(members: Sequence[Member], grades: Grades) -> list[Member]:
-    """A node that cannot compare may differ."""
+    """Those with the best grade, and among them with the lowest penalty."""
     members = [each for each in members if grades.of(each.id) <= grades.worst]
     penalties = dict(grades.avoided)
-    known = [
-        (
-            max(grades.of(each.id), Grade.OTHER if each.is_older else 0),
-            penalties.get(each.id, 0) + penalties.get(each.host, 0),
-        )
-        for each in members
-    ]
+    known = [(grades.of(each.id), penalties.get(each.id, 0) + penalties.get(each.host, 0)) for each in members]
     best = min(known, default=None)
     return [member for member, grade in zip(members, known, strict=True) if grade == best]

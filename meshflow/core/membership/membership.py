@@ -356,11 +356,7 @@ class Membership:
         return [] if probe is None else [self._probe(probe)]
 
     def _check_link(self, peer: NodeId, now: float) -> list[Effect]:
-        if (
-            peer == self.me.id
-            or not self._beliefs.is_living(peer)
-            or any(each.is_older for each in self.nodes())  # Neither it nor its keeper knows detours.
-        ):
+        if peer == self.me.id or not self._beliefs.is_living(peer):
             self.links.checked(peer, None)
             return []
         probe = self._probes.open(peer, now, 2 * self.links.pause_s, asks_after_s=self.links.pause_s)

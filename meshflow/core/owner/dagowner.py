@@ -606,7 +606,7 @@ class DagOwner:
             self.active.get(task)[0] for task in self.active.missing(sender, listed, epoch, now, is_answer=is_answer)
         ]
         lost = tuple([attempt for attempt in missing if attempt.task in self.fold.started_on])
-        if lost and not self._dispatcher.is_older(sender):  # An older node would end attempts of a later owner.
+        if lost and self._dispatcher.is_member(sender):
             effects.append(Send(sender, Cancel(lost, are_lost=True)))  # The question may have overtaken their jobs.
         if lost:
             self._disowned |= dict.fromkeys(attempt.task for attempt in lost)

@@ -34,8 +34,6 @@ class Probes:
         if not (may_lack or may_not_run):
             return False
         nodes = self._dispatcher.serving(spec.queue)
-        if any(map(self._dispatcher.is_older, nodes)):  # It would run the task.
-            return False
         # A pool must learn what its tasks need before it waits for batch jobs.
         return may_lack or any(node not in self._dispatcher.guests for node in nodes)
 

@@ -78,12 +78,9 @@ class DeferredCall:
             depth = max([each.call.function.depth for each in self.futures if hasattr(each, "call")], default=0)
             self.call.function = replace(self.call.function, depth=min(depth + 1, MAX_DEPTH))
 
-    def may_refer_to(self, held: "HeldResult", owner: object) -> bool:
-        """Whether the call can take this result where it is. `owner` has made it."""
-        is_own = owner is getattr(self.call.mark, "owner", None)
-        return (
-            is_own and not self._prepared.reads_arguments and held.owner.loop.has_references(self.call.function.queue)
-        )
+    def may_refer_to(self, owner: object) -> bool:
+        """Whether the call can take a result that `owner` has made where it is."""
+        return owner is getattr(self.call.mark, "owner", None) and not self._prepared.reads_arguments
 
     def release(self) -> None:
         """Release the arguments. The futures refer to this object as long as they exist."""
@@ -123,7 +120,7 @@ class DeferredCalls:
     def _on_made(
         self, deferred: DeferredCall, send: Callable[[], None], future: CallFuture[Any], held: "HeldResult | None"
     ) -> None:
-        if held is None or deferred.may_refer_to(held, future.owner):
+        if held is None or deferred.may_refer_to(future.owner):
             self._on_done(deferred, send, future, held)
         else:
             future._when_here(partial(self._on_done, deferred, send, future))

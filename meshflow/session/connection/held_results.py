@@ -68,9 +68,6 @@ class Loop(Protocol):
     def pause(self, result: HeldResult) -> None:
         """Wait a moment for a result. For any thread, also that of the loop."""
 
-    def has_references(self, queue: str) -> bool:
-        """Whether all nodes of a queue fetch the inputs of calls. For any thread."""
-
 
 class Remake:
     """The `mark` of a call that makes a lost result again."""

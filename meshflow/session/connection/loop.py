@@ -51,7 +51,7 @@ from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import Problems, WrongKey
 from meshflow.network.sockets import open_context
 from meshflow.network.wakeups import Wakeups
-from meshflow.pickling.buffers import BorrowedValue, files
+from meshflow.pickling.buffers import files
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send
@@ -187,7 +187,6 @@ class ClientLoop:
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
         self._unmet: set[tuple[str, str]] = set()
-        self._has_earlier_nodes = False
         self._start(members)
 
     def _start(self, members: Sequence[Member]) -> None:
@@ -371,10 +370,6 @@ class ClientLoop:
                 self._run_once(self._sleep(5 * _STEP_S))
             finally:
                 self._is_nested = was_nested
-
-    def has_references(self, queue: str) -> bool:
-        """Whether all nodes of a queue fetch the inputs of calls."""
-        return not any(each.is_older for each in self._members if queue in each.queues)
 
     # --- for the threads of the program, again ---
 
@@ -583,13 +578,6 @@ class ClientLoop:
     def _feed(self, feed: SendCalls) -> None:
         arguments, code, data = [call.data for call in feed.calls], feed.code, feed.calls[0].code_data
         try:
-            if self._has_earlier_nodes and not self._caller.has_references(
-                self._caller.lease_supply.leases.node_of(feed.lease)
-            ):
-                arguments = [
-                    each.flatten() if isinstance(each, BorrowedValue) and each.files[1:] else each for each in arguments
-                ]
-                code, data = code if data is None else data.whole_code(code), None
             digest = feed.calls[0].function.digest
             self._lease_socket.feed(feed.lease, feed.packet, digest, code, arguments, data and data.value)
         except OSError as problem:
@@ -712,7 +700,6 @@ class ClientLoop:
         living = [each for each in members if each.status <= Status.SUSPECT and not each.is_outdated]
         alive = {each.id: each for each in self._caller.silent.without(living, time.monotonic())}
         self._members, self._by_id = list(alive.values()), alive
-        self._has_earlier_nodes = any(member.is_older for member in self._members)
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())

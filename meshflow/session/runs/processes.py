@@ -37,7 +37,7 @@ def running_tasks(
     found = [
         (-took_s, RunningTask(names[attempt.run] + name, attempt, report.member))
         for report in reports
-        if report.status is not None and not report.member.is_older
+        if report.status is not None
         for attempt, name, took_s in report.status.running
         if attempt.run in names and (wanted is None or (attempt.run, name) in wanted)
     ]
