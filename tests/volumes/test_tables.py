@@ -282,7 +282,7 @@ def test_column_that_a_group_repeats_is_not_paired_wrongly_in_silence(lab):
     assert "would get 5 values of $kind and 4 of $sample" in lab.last.reason
     lab.run(flow, {"keys": "sample kind"})
     assert (lab.read("design"), lab.last.view().notes) == ("T1 N1 T2 N2 / tumour normal tumour normal\n", "")
-    lab.run(lambda: design.options(outputs=[]).map(read_rows("samples.csv").group("sample")))
+    lab.run(lambda: ShellTask("design", "echo $sample / $kind").map(read_rows("samples.csv").group("sample")))
     assert "once for each row of its group, from $kind of task 'design'" in lab.last.view().notes
 
 
