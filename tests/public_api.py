@@ -1,8 +1,8 @@
 """Lists what users can name: the API in `docs/api.md` with members and parameters, commands, settings and routes.
 
-`public_api.txt` is this list for the last release. With the source of a release in FOLDER, it is made by
+`public_api.txt` has the names of all releases, each with its latest parameters. To add the release in FOLDER:
 
-    PYTHONPATH=FOLDER python -P tests/public_api.py > tests/public_api.txt
+    PYTHONPATH=FOLDER python -P tests/public_api.py
 """
 
 import ast
@@ -20,9 +20,16 @@ import click
 import meshflow
 
 DOCS = Path(meshflow.__file__).parent.parent / "docs"
+_FILE = Path(__file__).with_name("public_api.txt")
 
 Entry = tuple[str, str]
 """A name, and the parameters if it can be called."""
+
+
+def released() -> dict[str, str]:
+    """The entries of `public_api.txt`."""
+    lines = _FILE.read_text().splitlines()
+    return {name: bracket + rest for name, bracket, rest in (line.partition("(") for line in lines)}
 
 
 def listing() -> dict[str, str]:
@@ -132,5 +139,4 @@ def _routes() -> Iterator[Entry]:
 
 
 if __name__ == "__main__":
-    for name, parameters in listing().items():
-        print(name + parameters)
+    _FILE.write_text("".join(f"{name}{parameters}\n" for name, parameters in sorted((released() | listing()).items())))

@@ -1,22 +1,17 @@
-"""What was public in the last release stays (`public_api.py`), and nothing becomes public by accident."""
+"""What was public in a release stays (`public_api.py`), and nothing becomes public by accident."""
 
 import inspect
 import re
-from pathlib import Path
 
 import pytest
 
-from tests.public_api import DOCS, entries_of, listing
+from tests.public_api import DOCS, entries_of, listing, released
 from tests.source_tree import refuse
 
-LINES = Path(__file__).with_name("public_api.txt").read_text().splitlines()
-RELEASED = {name: bracket + rest for name, bracket, rest in (line.partition("(") for line in LINES)}
+RELEASED = released()
 
 RENAMED = {"timeout_s": "timeout"}
 """These parameters have a new name at their position. The former one is still a keyword."""
-
-OF_FIRST_RELEASE = {"ending", "listen", "loop", "shared_mesh", "told", "keep_notebook"}
-"""Members of 0.1.0 that the last release did not list."""
 
 
 @pytest.fixture(scope="module")
@@ -90,6 +85,6 @@ def test_new_members_have_an_underscore_or_are_in_the_manual(today):
 
     known = set(map(member, RELEASED))
     manual = "\n".join(page.read_text() for page in DOCS.glob("*.md"))
-    documented = OF_FIRST_RELEASE.union(re.findall(r"(?:`|\w\.)(?=(\w+)[`(=])", manual))
+    documented = set(re.findall(r"(?:`|\w\.)(?=(\w+)[`(=])", manual))
     new = {member(name) for name in today if "." in member(name)} - known
     refuse(f"{name} needs an underscore" for name in sorted(new) if name.partition(".")[2] not in documented)

@@ -12,7 +12,8 @@ import pytest
 from tests.skips import needs
 from tests.system.real_mesh import PACKAGE, RealMesh
 
-RELEASE_BEFORE, FIRST_RELEASE = "dbb4b7f", "ea6b5d2"
+RELEASES = {"0.1.0": "ea6b5d2", "0.2.0": "dbb4b7f", "0.3.0": "3b33ad4"}
+*OUTDATED_RELEASES, RELEASE_BEFORE = RELEASES.values()
 
 
 def source_of(commit: str, folder: Path) -> Path:

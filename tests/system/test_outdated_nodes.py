@@ -1,4 +1,4 @@
-"""Real nodes of the first release are refused, with the steps to take."""
+"""Real nodes of releases older than the last one are refused, with the steps to take."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ from meshflow.errors import UsageError
 from meshflow.protocol.records import State
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, finish
-from tests.system.releases import FIRST_RELEASE, source_of, using
+from tests.system.releases import OUTDATED_RELEASES, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -16,13 +16,13 @@ REFUSAL = "nodes of an older MeshFlow cannot work with this version (old on "
 STEPS = "stop them all (meshflow stop NODE, or meshflow down), upgrade MeshFlow there, and start them again"
 
 
-@pytest.fixture(scope="module")
-def first(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return source_of(FIRST_RELEASE, tmp_path_factory.mktemp("first"))
+@pytest.fixture(scope="module", params=OUTDATED_RELEASES)
+def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return source_of(request.param, tmp_path_factory.mktemp("outdated"))
 
 
-def test_new_nodes_and_programs_refuse_an_old_mesh_and_the_steps_work(mesh: RealMesh, first: Path) -> None:
-    with using(mesh, first):
+def test_new_nodes_and_programs_refuse_an_old_mesh_and_the_steps_work(mesh: RealMesh, source: Path) -> None:
+    with using(mesh, source):
         mesh.start("old", ("task",))
         mesh.await_ready()
         assert mesh.cli("submit", "simple").returncode == 0
@@ -43,7 +43,7 @@ def test_new_nodes_and_programs_refuse_an_old_mesh_and_the_steps_work(mesh: Real
 
 
 @pytest.mark.parametrize("has_store", [True, False])
-def test_an_old_node_that_joins_is_told_to_leave(make_mesh: MakeMesh, first: Path, has_store: bool) -> None:
+def test_an_old_node_that_joins_is_told_to_leave(make_mesh: MakeMesh, source: Path, has_store: bool) -> None:
     mesh = make_mesh()
     mesh.start("new")
     mesh.await_ready()
@@ -52,7 +52,7 @@ def test_an_old_node_that_joins_is_told_to_leave(make_mesh: MakeMesh, first: Pat
     joining = (
         () if has_store else ("--join", new.member.address, "--key-file", str(mesh.folder / "run/default/mesh.key"))
     )
-    with using(other, first):
+    with using(other, source):
         other.start("old", ("workflow", "dag", "task"), 1, *joining)
     assert other.await_exit("old") == 0
     assert [each.member.name for each in mesh.client().nodes()] == ["new"]

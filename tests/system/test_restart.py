@@ -19,7 +19,7 @@ from meshflow.version import BUILD, OLDEST_BUILD
 from tests.patience import PATIENCE_S
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import PACKAGE, RealMesh, eventually, finish, is_running, printed
-from tests.system.releases import RELEASE_BEFORE, source_of, using
+from tests.system.releases import RELEASE_BEFORE, RELEASES, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -177,6 +177,25 @@ def test_restart_upgrades_the_release_before_while_a_run_goes_on(mesh: RealMesh,
     for name, new in members(mesh, 2).items():
         assert (new.address, new.queues, new.slots) == (old[name].address, old[name].queues, old[name].slots)
         assert (old[name].build, new.build) == (OLDEST_BUILD, BUILD)
+    assert mesh.cli("down").stdout == "here  stopped\n"
+
+
+def test_restart_leaves_an_outdated_mesh_alone_and_down_and_up_upgrade_it(mesh: RealMesh, tmp_path: Path) -> None:
+    with using(mesh, source_of(RELEASES["0.2.0"], tmp_path / "outdated")):
+        up(mesh, "--queues", "workflow,dag")
+        assert mesh.cli("submit", "simple").returncode == 0
+    old = members(mesh, 1)["a"]
+    refused = mesh.cli("up", "--restart")
+    assert refused.returncode
+    assert "stop them all (meshflow stop NODE, or meshflow down)" in refused.stderr
+    assert members(mesh, 1)["a"] == old
+
+    assert mesh.cli("down").stdout == "here  stopped\n"
+    assert not is_running(old.pid)
+    up(mesh, "--queues", "workflow,dag,task")
+    assert members(mesh, 1)["a"].build == BUILD
+    client = mesh.client()
+    assert [finish(client.handle(run)) for run in client.runs()] == [State.COMPLETED]
     assert mesh.cli("down").stdout == "here  stopped\n"
 
 

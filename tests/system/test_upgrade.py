@@ -1,4 +1,4 @@
-"""What the release before has finished is not done again by this one, on the same store and volume."""
+"""What an earlier release has finished is not done again by this one, on the same store and volume."""
 
 import json
 import sys
@@ -10,7 +10,7 @@ import pytest
 
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import RealMesh
-from tests.system.releases import RELEASE_BEFORE, source_of, using
+from tests.system.releases import RELEASE_BEFORE, RELEASES, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -125,11 +125,6 @@ class Project:
         return {each["step"]: each["kept"] for each in json.loads(done.stdout)["items"] if each["kept"]}
 
 
-@pytest.fixture(scope="module")
-def before(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return source_of(RELEASE_BEFORE, tmp_path_factory.mktemp("before"))
-
-
 ALL = {"align": 2, "merge": 1, "size": 2, "plain": 1, "fresh": 1, "gate": 1, "scale": 2, "report": 1}
 UNCACHED = {"fresh": 1, "gate": 1}
 
@@ -137,6 +132,11 @@ UNCACHED = {"fresh": 1, "gate": 1}
 def _start(mesh: RealMesh, name: str) -> None:
     mesh.start(name)
     mesh.await_ready(name)
+
+
+@pytest.fixture(scope="module", params=[commit for version, commit in RELEASES.items() if version != "0.1.0"])
+def before(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return source_of(request.param, tmp_path_factory.mktemp("before"))
 
 
 def test_nothing_runs_again_for_an_upgrade_and_changes_are_still_noticed(mesh: RealMesh, before: Path) -> None:
@@ -168,6 +168,7 @@ def test_nothing_runs_again_for_an_upgrade_and_changes_are_still_noticed(mesh: R
     assert (mesh.work / "report.txt").read_text() == "AAA\n1 HG38\nBBB\n1 HG38\n"
 
 
+@pytest.mark.parametrize("before", [RELEASE_BEFORE], indirect=True)
 def test_old_nodes_use_their_results_for_a_new_program_and_share_receipts(mesh: RealMesh, before: Path) -> None:
     project = Project(mesh)
     project.gate.touch()
@@ -187,5 +188,4 @@ def test_old_nodes_use_their_results_for_a_new_program_and_share_receipts(mesh: 
 
     with using(mesh, before):
         _start(mesh, "old")
-    assert "merge" not in (ran := project.submit())
-    assert ran["align"] == 1  # For the old node, the receipt of sample a has another setting.
+    assert project.submit() == UNCACHED
