@@ -257,7 +257,7 @@ class DagSpec(Struct, tag=82):
         """The profiles of its tasks, each with their queues and needs."""
         others = {code: profile for profile, codes in self.other_profiles for code in codes}
         found: dict[bytes, dict[tuple[str, str], None]] = {}
-        for task in self._kinds:
+        for task in self.kinds:
             found.setdefault(others.get(task.payload, self.profile), {})[task.queue, task.needs] = None
         return found
 
@@ -268,7 +268,7 @@ class DagSpec(Struct, tag=82):
     @property
     def has_needs(self) -> bool:
         """Whether one of its tasks needs more than a slot, or may."""
-        return any(task.needs or task.needs_code for task in self._kinds)
+        return any(task.needs or task.needs_code for task in self.kinds)
 
     @property
     def is_partial(self) -> bool:
@@ -278,22 +278,11 @@ class DagSpec(Struct, tag=82):
     @property
     def limits(self) -> list[str]:
         """The different limits of its tasks."""
-        return [*dict.fromkeys(task.limit for task in self._kinds if task.limit)]
+        return [*dict.fromkeys(task.limit for task in self.kinds if task.limit)]
 
     @property
-    def new_features(self) -> list[str]:
-        """What it uses that older nodes would ignore, by the names that users know."""
-        used = {
-            "concurrency and rate": self.limits,
-            "temp()": any(task.is_remover for task in self._kinds),
-            "group, join, cross and where": any(
-                task.is_builtin and task.follows and not task.is_remover for task in self._kinds
-            ),
-        }
-        return [name for name, is_used in used.items() if is_used]
-
-    @property
-    def _kinds(self) -> Sequence[TaskSpec]:
+    def kinds(self) -> Sequence[TaskSpec]:
+        """Its tasks; of a large dag, one for all tasks that differ only in their names."""
         return self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks
 
 

@@ -6,12 +6,14 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.replicas import ReplicaOffer
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 from meshflow.version import FEATURES_BUILD, OLDEST_BUILD
 
 MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
 
+MANAGEMENT_QUEUES = ("workflow", "dag")
+"""The default queues of workflow runs and dag runs."""
 
 NO_STORE = "gets no answer from the store"
 NO_DISK = "waits for a disk that does not answer"
@@ -138,8 +140,7 @@ class Member(Struct, tag=46):
 
     @property
     def is_older(self) -> bool:
-        """Whether it is of the release before. It gets calls as a whole, and knows no detours, fits, environments,
-        placements, data of runs, files of the store, inputs ahead of their jobs, or forfeited credit."""
+        """Whether it is of the release before, which manages only the runs of the queues that it serves."""
         return self.build < FEATURES_BUILD
 
     @property
@@ -155,6 +156,17 @@ class Member(Struct, tag=46):
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""
         return bool(self.mesh and mesh) and self.mesh != mesh
+
+
+def with_fallback_queues(living: Sequence[Member]) -> Sequence[Member]:
+    """The members as managers of runs: while no node serves one of the `MANAGEMENT_QUEUES`, every permanent node gets
+    this queue. Managing a run takes no slot, so a mesh needs no node for that alone."""
+    able = [each for each in living if each.may_own and not each.is_keeper]
+    unserved = [queue for queue in MANAGEMENT_QUEUES if not any(queue in each.queues for each in able)]
+    if not unserved:
+        return living
+    fallbacks = {each.id: replace(each, queues=(*each.queues, *unserved)) for each in able if not each.is_older}
+    return [fallbacks.get(each.id, each) for each in living]
 
 
 def keeper_name(node: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.member import Member, Status, upgrade_steps
+from meshflow.protocol.member import Member, Status, upgrade_steps, with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
 from meshflow.protocol.structs import Struct, replace
@@ -166,7 +166,7 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int], runs: di
     from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Every client imports this module.
 
     able = [member for member in living if not member.is_draining]
-    served = {queue for member in able for queue in member.queues}
+    served = {queue for member in with_fallback_queues(able) for queue in member.queues}
     served |= {queue for member in able for pool in member.pools for queue in pool.queues}  # Or they have a problem.
     served |= {permanent(queue) for member in able if not member.is_guest for queue in member.queues}
     return [

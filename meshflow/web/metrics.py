@@ -20,6 +20,7 @@ from meshflow.client.pools import pools_of
 from meshflow.errors import MeshflowError, StoreError
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.member import with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, LoadRun
 from meshflow.views.nodes import NodeReport, Problem, find_problems, waiting_by_queue
@@ -154,7 +155,7 @@ def _of_jobs(
     yield _family("paused_runs", "Runs that are paused", (), {(): sum(run.paused_at is not None for run in runs)})
     oldest_s = max((now - max(run.created_at, run.start_at or 0.0) for run in due), default=0.0)
     yield _family("oldest_open_run_seconds", "Time since the oldest open run was due", (), {(): oldest_s})
-    members = [report.member for report in reports if report.state in _UP]
+    members = with_fallback_queues([report.member for report in reports if report.state in _UP])
     waiting = waiting_by_queue(reports, jobs)
     queues = sorted({*waiting, *(queue for member in members for queue in member.queues)})
     yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})

@@ -18,6 +18,7 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Claimed, Entry, Noted, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import Append, GetBlob, LoadRun, ReadLog, RegisterNode, UpdateRun
+from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, WF, dag_record, member, workflow, workflow_record
 
 WALL = 2000.0
@@ -142,9 +143,31 @@ def test_hint_from_member_is_forwarded_if_node_does_not_serve_the_queue() -> Non
     assert made.consider(workflow_record(), BOB, 0.0) == [Send(ANN, RunOpen(WF))]
 
 
-@pytest.mark.parametrize("fields", [{"queues": ("dag", "task")}, {"is_draining": True}])
-def test_run_on_unserved_queue_is_not_claimed(fields: dict[str, object]) -> None:
-    assert claims(member(ME, **fields)).consider(workflow_record(), CLIENT, 0.0) == []
+WORKER = member(ME, queues=("task",), build=BUILD)
+
+
+@pytest.mark.parametrize(
+    ("queue", "fields"), [("night", {}), ("workflow", {"is_draining": True}), ("workflow", {"lifetime_s": 60})]
+)
+def test_run_on_unserved_queue_is_not_claimed(queue: str, fields: dict[str, object]) -> None:
+    assert claims(replace(WORKER, **fields)).consider(workflow_record(queue=queue), CLIENT, LATER) == []
+
+
+@pytest.mark.parametrize("others", [(), (member(ANN, is_draining=True),), (member(ANN, queues=("task",), build=9),)])
+def test_any_permanent_node_manages_the_default_queues_while_no_node_serves_them(others) -> None:
+    assert claims(WORKER, *others).consider(record_of(ANN), None, LATER) != []
+    assert claims(WORKER, *others).consider(dag_record(), None, LATER) == reading(RUN, "dag/d")
+    assert claims(WORKER, *others).suits(WF, "workflow", is_free=False)
+
+
+def test_a_node_that_serves_a_default_queue_has_precedence_for_this_queue_even_if_it_is_older() -> None:
+    made = claims(WORKER, member(ANN, queues=("workflow",), build=BUILD - 1))
+    assert made.consider(workflow_record(), CLIENT, LATER) == [Send(ANN, RunOpen(WF))]
+    assert made.consider(dag_record(), CLIENT, LATER) == reading(RUN, "dag/d")
+
+
+def test_a_new_node_is_no_fallback_before_it_has_heard_of_the_others() -> None:
+    assert claims(WORKER).consider(workflow_record(), None, 0.0) == []
 
 
 def test_new_node_takes_over_immediately_from_owner_it_saw_die() -> None:

@@ -52,3 +52,27 @@ def test_warning_covers_queues_of_child_flows_but_not_of_other_runs(
     mesh.store.perform([CreateRun(running, {}), CreateRun(part, blob), CreateRun(dag, {})])
     mesh.alice.waiting = {"gpu": 1, "others": 5, "task": 3}
     assert [each.partition(",")[0] for each in warnings(client, caplog)] == [f"run {RUN} waits on queue 'gpu'"]
+
+
+def test_a_submission_warns_at_once_and_only_once_if_no_node_serves_its_tasks(client, mesh, caplog):
+    mesh.bob.member = replace(mesh.bob.member, queues=("other",))
+    client.nodes()
+    for _ in range(2):
+        client.submit("simple")
+    assert caplog.messages == [
+        "workflow 'simple' needs queue 'task', which no node serves; start one: meshflow node --queues task"
+    ]
+
+
+def test_a_submission_does_not_warn_of_a_queue_whose_node_has_just_joined(client, mesh, caplog):
+    mesh.bob.member = replace(mesh.bob.member, queues=("task", "night"))
+    client.submit("simple", queue="night")
+    assert caplog.messages == []
+
+
+def test_the_default_queues_of_runs_need_no_node_of_their_own(client, mesh, caplog):
+    mesh.alice.member = replace(mesh.alice.member, queues=("task",))
+    client.nodes()
+    with pytest.raises(WaitTimeout):
+        client.submit("simple").wait(60.0)
+    assert caplog.messages == []

@@ -5,6 +5,7 @@ member dies or a peer sends a hint about a run. If a run has no living owner, re
 those that serve its queue, and this member claims it. A suspect or an ailing member is not selected while there is
 another one, so that nothing waits for it. A node with a lower `version.BUILD` is not selected either, because it might
 not understand the run. If two nodes disagree about the members, both claim the run, and one of the appends is refused.
+While no member serves a default queue, all permanent nodes count as serving it (`with_fallback_queues`).
 
 Invariants:
 1. A run is not claimed while its owner is a member that is well, or works by its pulse (`pulses.py`). A node that
@@ -27,7 +28,7 @@ from meshflow.protocol.asks import PendingAsks, RecordRepair, RunClaim, RunLoad
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Member, Status, with_fallback_queues
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Claimed, Entry, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, LoadRun, ReadLog, UpdateRun
@@ -149,6 +150,8 @@ class Claims:
         chosen = self.me if is_chosen else owner_of(record.run, serving)
         if chosen != self.me:
             return [Send(chosen, RunOpen(record.run))] if hinted_by is not None else []
+        if now < self.settled_at and record.stop is Stop.NONE and record.queue not in self._alive[self.me].queues:
+            return []  # This node is a fallback, and may not have heard of the nodes that serve the queue yet.
         if record.owner is not None and self.pulses.may_work(record.owner, is_member=record.owner in self._alive):
             return []
         start_at = now if record.start_at is None or record.stop is not Stop.NONE else record.start_at - wall_offset_s
@@ -167,7 +170,7 @@ class Claims:
     def _serving_nodes(self, queue: str) -> dict[NodeId, None]:
         if not self._serving:
             ranks: dict[tuple[bool, Status, int], list[Member]] = {}
-            for member in self._alive.values():
+            for member in with_fallback_queues([*self._alive.values()]):
                 if member.may_own:
                     ranks.setdefault((bool(member.ailment), member.status, -member.build), []).append(member)
             for rank in sorted(ranks):

@@ -90,8 +90,7 @@ class NodeRegistry:
         me, self._pulses.reach = self._membership.me, self._membership.reach(now)
         within_s = _NAMED_WITHIN_S if self._entry is None else _SEEN_WITHIN_S
         # Nobody must stand back for a node that cannot take over its runs.
-        is_worker = me.is_guest or not ("workflow" in me.queues or "dag" in me.queues)
-        reach = min(self._pulses.reach, Reach.ALONE) if is_worker and not self._is_owner else self._pulses.reach
+        reach = min(self._pulses.reach, Reach.ALONE) if me.is_guest else self._pulses.reach
         self._entry = RegisterNode(me.id, me.address, wall_at, me.name, reach)
         self._due_at, self._pulse_at = now + self._register_s, now + PULSE_S
         if not (self._is_watching or self._pulses.is_wanted or (now >= self._read_at and self._is_reader())):

@@ -31,6 +31,8 @@ from meshflow.core.run import notes
 from meshflow.core.run.counts import state_of
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.member import Member, with_fallback_queues
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh, NoMesh
@@ -312,15 +314,16 @@ def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> lis
 
 def nodes_of(reports: Sequence[NodeReport]) -> list[Node]:
     """The nodes that are up."""
-    return [_node(report) for report in reports if report.state in _STATES]
+    up = [report for report in reports if report.state in _STATES]
+    members = with_fallback_queues([report.member for report in up])
+    return [_node(member, report.status) for member, report in zip(members, up, strict=True)]
 
 
 def _names(view: RunView) -> list[str]:
     return [name for dag in view.dags.values() for task in dag.tasks for name in (task.name, f"{dag.name}/{task.name}")]
 
 
-def _node(report: NodeReport) -> Node:
-    member, status = report.member, report.status
+def _node(member: Member, status: NodeStatus | None) -> Node:
     running = () if status is None else tuple([name for _, name, _ in status.running])
     held = status.owned if status is not None and status.is_behind else ()
     names = (

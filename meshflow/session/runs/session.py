@@ -86,6 +86,7 @@ class Session:
             self.config = given_config(config)
             mesh.connect()
         self._connections = Connections(mesh)
+        self._reported_queues: set[str] = set()
 
     @property
     def connections(self) -> Connections:
@@ -166,6 +167,7 @@ class Session:
         from meshflow.session.runs.part import Part, restricted
         from meshflow.session.runs.placement import check_placement, placed, remaking
         from meshflow.session.runs.start_times import start_of
+        from meshflow.session.runs.unserved_queues import warn_of_unserved_queues
         from meshflow.sources.script import current_folder
 
         if id is not None and not (isinstance(id, str) and id.strip()):
@@ -194,6 +196,7 @@ class Session:
                 if isinstance(answer, Refused):
                     raise UsageError(f"workflow {record.name!r} cannot be submitted: {answer.reason}")
         self.mesh.hint(RunOpen(record.run))
+        warn_of_unserved_queues(submission, self.mesh, self._reported_queues)
         warn_of_misfits(run, submission.dags.values(), self.mesh)
         if submission.has_needs:
             from meshflow.session.runs.unmet_needs import warn_of_unmet_needs

@@ -1,24 +1,29 @@
-"""Warns a client if its run waits on a queue that no node serves, once for each queue.
+"""Warns a client if its run needs a queue that no node serves: at the submission, and while the client waits.
 
-The first check is after some seconds, and each further one after twice the time. Most runs have ended by then.
+During a wait, the first check is after some seconds, and each further one after twice the time. Most runs have ended by
+then.
 """
 
 import logging
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
+from typing import TYPE_CHECKING
 
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, dag_run_name, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition
-from meshflow.protocol.member import Status
+from meshflow.protocol.member import Member, Status, with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, Request
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.views.references import WaitTimeout
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
 
 _LOG = logging.getLogger(__name__)
 
@@ -56,12 +61,12 @@ class QueueMonitor:
 
     def check(self) -> None:
         """Warn about queues without nodes, once per queue. If the mesh does not answer, there is no warning."""
-        from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Most runs end before the first check.
+        from meshflow.core.dispatch.dispatch import permanent  # Most runs end before the first check.
 
         try:
             reports = self._mesh.nodes()
             alive = [each.member for each in reports if each.member.status is Status.ALIVE]
-            served = {queue for member in alive for queue in (*member.queues, *member.pool_queues)}
+            served = _served_queues(with_fallback_queues(alive))
             served |= {permanent(queue) for member in alive if not member.is_guest for queue in member.queues}
             waited_for = {queue for each in reports if each.status for queue in each.status.waiting} - served
             needed = [*_needed_queues(self._mesh, self._run, waited_for)]
@@ -70,10 +75,42 @@ class QueueMonitor:
         for queue in dict.fromkeys(needed):
             if queue not in served and queue not in self._reported:
                 self._reported[queue] = None
-                why = f"which no node serves; start one: {node_command(plain_queue(queue))}"
-                for pool in (pool for member in alive for pool in member.pools if queue in pool.queues):
-                    why = f"whose pool {pool.name!r} {pool.activity}; see why: meshflow status"
-                _LOG.warning("run %s waits on queue %r, %s", self._run, queue, why)
+                _LOG.warning("run %s waits on queue %r, %s", self._run, queue, _cause_and_fix(queue, alive))
+
+
+def warn_of_unserved_queues(submission: "Submission", mesh: Mesh, reported: set[str]) -> None:
+    """Log a warning for each queue of a submission that no node serves, and add the queue to `reported`. So a program
+    that submits many runs is warned once."""
+    if _unserved_queues(submission, mesh.living()) <= reported:
+        return
+    with suppress(NoMesh, StoreUnavailable):
+        mesh.nodes()  # A node may have joined since this client has last heard of the members.
+    members = mesh.living()
+    for queue in sorted(_unserved_queues(submission, members) - reported):
+        reported.add(queue)
+        _LOG.warning("workflow %r needs queue %r, %s", submission.spec.name, queue, _cause_and_fix(queue, members))
+
+
+def _unserved_queues(submission: "Submission", living: Sequence[Member]) -> set[str]:
+    """Tasks with needs are left to `unmet_needs.py`, whose advice includes the resources."""
+    able = [member for member in living if not member.is_draining]
+    of_runs = {submission.spec.queue, *submission.spec.dag_queues, *submission.part_queues}
+    of_tasks = {task.queue for dag in submission.dags.values() for task in dag.spec.kinds if not task.needs}
+    return (of_runs - _served_queues(with_fallback_queues(able))) | (of_tasks - _served_queues(able))
+
+
+def _served_queues(members: Sequence[Member]) -> set[str]:
+    return {queue for member in members for queue in (*member.queues, *member.pool_queues)}
+
+
+def _cause_and_fix(queue: str, members: Sequence[Member]) -> str:
+    from meshflow.core.dispatch.dispatch import plain_queue
+
+    for member in members:
+        for pool in member.pools:
+            if queue in pool.queues:
+                return f"whose pool {pool.name!r} {pool.activity}; see why: meshflow status"
+    return f"which no node serves; start one: {node_command(plain_queue(queue))}"
 
 
 def check_intervals() -> Iterator[float]:
