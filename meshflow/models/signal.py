@@ -64,10 +64,12 @@ class TaskSignal:
         """Start a new run of a dag of this workflow, and return its name, for example `sub_dag:1`.
 
         `dag` is a Dag or its name. `data` becomes the input of its first tasks; anything except a MultiTaskData is
-        ignored, as in Lightflow. If the workflow is stopping, nothing starts, and this returns None.
+        ignored, as in Lightflow. If the workflow is stopping, nothing starts, and this returns None. If an earlier
+        attempt of this task has started the dag with equal data, this returns the name of that dag run.
 
         Raises:
             DagNameUnknown: the workflow has no dag with this name.
+            RequestFailed: an earlier attempt has given other data, and the dag has a task with `at_most_once`.
         """
         given = data if isinstance(data, MultiTaskData) else None
         name: str | None = self._request("start_dag", name=name_of(dag), data=given)["dag_name"]

@@ -527,7 +527,7 @@ class NodeLoop:
         if data is None or len(data) <= INLINE_BYTES:
             send(None if data is None else Value(data, "", len(data)))
         else:
-            key = f"value/{attempt.run}/{attempt.task}/signal/{attempt.attempt}.{call}"
+            key = f"value/{attempt.run}/{attempt.task}/signal/{attempt.attempt}.{attempt.epoch}.{call}"
             self._large.put(attempt.run, key, data, send)
 
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:

@@ -46,6 +46,13 @@ class DagCreation(Purpose):
     name: str
 
 
+class DagLookup(Purpose):
+    """Reads the definition of a dag of the workflow run `run`, before a task may start this dag."""
+
+    run: RunId
+    dag: str
+
+
 class RunClosure(Purpose):
     """Writes the final requests for a run whose log has ended."""
 

@@ -14,6 +14,7 @@ from meshflow.protocol.attempts import Attempt
 _PERSISTENT = "result/"
 RESULT_PREFIXES = ("value/", _PERSISTENT)
 """The beginnings of the keys of all blobs with results of tasks."""
+_MAX_DIGITS = 19
 _PART = re.compile(r"#(\d{1,19}):(\d{1,19})\+(\d{1,19})")
 
 
@@ -69,10 +70,29 @@ def is_persistent(key: str) -> bool:
     return key.startswith(_PERSISTENT)
 
 
-def start_key(attempt: Attempt, number: int) -> str:
-    """The key of a task's `start_dag` with that number. It is the same for all attempts at the task, so a repeated
-    attempt finds the dag run that an earlier one has started."""
-    return f"{attempt.run}/{attempt.task}/start/{number}"
+class StartKey(NamedTuple):
+    """The parts of a `start_key`."""
+
+    task: str
+    """The dag run and the number of the task."""
+    content: str
+    """Empty up to version 0.3.0, where `number` counts all requests of the task."""
+    number: int
+
+
+def start_key(attempt: Attempt, content: str, number: int) -> str:
+    """The key of a task's `start_dag`. `content` is a digest of the dag and the data, and `number` counts the requests
+    with this content from 1. The key is the same for all attempts at the task, so a repeated attempt finds the dag run
+    that an earlier one has started."""
+    return f"{attempt.run}/{attempt.task}/start/{content}.{number}"
+
+
+def parse_start_key(key: str) -> StartKey | None:
+    """The parts of a key; None: it is not the key of a task's `start_dag`."""
+    task, _, request = key.rpartition("/start/")
+    content, _, number = request.rpartition(".")
+    is_number = number.isdecimal() and len(number) <= _MAX_DIGITS
+    return StartKey(task, content, int(number)) if task and is_number else None
 
 
 def own_key(run: RunId, what: str) -> str:

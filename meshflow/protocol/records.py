@@ -315,6 +315,9 @@ class DagStarted(Struct, tag=64):
     """The MultiTaskData for its first tasks; None: each starts with an empty one."""
     dependencies: bytes = b""
     """What the task had used and changed since its previous request (`dependencies.py`)."""
+    may_repeat: bool = False
+    """Whether it may repeat the work of another dag run: an earlier attempt of the task has started this dag with other
+    data, or the task belongs to a dag run that may repeat work."""
 
 
 class DagRefused(Struct, tag=72):

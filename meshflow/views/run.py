@@ -24,7 +24,7 @@ from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
 from meshflow.core.run.failures import LEFT_OUT
 from meshflow.core.run.needs import first_needs, of_rows
-from meshflow.core.run.notes import merged, without_notes
+from meshflow.core.run.notes import REPEATED_DAGS, merged, without_notes
 from meshflow.core.run.outcome import with_note
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.retries import retry_wait_s
@@ -384,6 +384,7 @@ class RunView:
             case DagStarted(name=name, dag=dag):
                 view = DagView(dag_run_id(self.run, name), name, dag, self._dag_queues.get(dag, ""), created_at=at)
                 view.keep_going = self._keep_going
+                view.notes = REPEATED_DAGS.note(repr(dag)) if entry.may_repeat else ""
                 self.dags[name] = view
                 return [] if self.started_at is None else [_of_dag(JobQueuedEvent, view, at, self.run)]
             case DagEnded(name=name):

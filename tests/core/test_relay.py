@@ -157,9 +157,9 @@ def test_duplicate_signal_is_forwarded_once() -> None:
 
 def test_the_answer_goes_to_the_node_that_asked_last() -> None:
     relayed = Relayed()
-    key = start_key(attempt(0), 1)
+    key = start_key(attempt(0), "c", 1)
     for node, number in [(ANN, 1), (BOB, 2)]:
-        relayed.relay.from_task(node, Signal(RUN, start_key(attempt(0, number), 1), "start_dag", {}), 0.0)
+        relayed.relay.from_task(node, Signal(RUN, start_key(attempt(0, number), "c", 1), "start_dag", {}), 0.0)
     assert relayed.relay.answered(SignalAnswer(key, {})) == [Send(BOB, SignalAnswer(key, {}))]
 
 

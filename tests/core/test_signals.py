@@ -5,7 +5,7 @@ import math
 from meshflow.core.worker.signals import PendingSignals
 from meshflow.ids import RunId
 from meshflow.protocol.effects import AnswerTask
-from meshflow.protocol.keys import call_key, start_key
+from meshflow.protocol.keys import call_key, parse_start_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Value
 from tests.core.builders import RUN, attempt
@@ -52,7 +52,8 @@ def test_start_dag_keys_are_numbered_independently_of_attempt() -> None:
     made = calls("start_dag", "flush", "start_dag")
     made.add(attempt(1, 2), 1, "start_dag", {}, None)
     starts = [call.signal.key for call in made.due(0.0) if call.signal.action == "start_dag"]
-    assert starts == [start_key(attempt(0), 1), start_key(attempt(0), 2), start_key(attempt(1), 1)]
+    content = parse_start_key(starts[0]).content
+    assert starts == [start_key(attempt(task), content, number) for task, number in ((0, 1), (0, 2), (1, 1))]
 
 
 def test_a_task_lends_one_slot_until_its_last_wait_is_over() -> None:

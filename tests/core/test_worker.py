@@ -13,7 +13,7 @@ from meshflow.protocol.asks import OwnerLookup
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import LeaseJob
-from meshflow.protocol.keys import call_key, start_key
+from meshflow.protocol.keys import call_key, parse_start_key, start_key
 from meshflow.protocol.messages import Demand, Holding, Output, Reports, Returned, Signal, SignalAnswer, Work
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
@@ -264,13 +264,13 @@ def test_a_signal_goes_to_the_owner_until_it_is_answered() -> None:
     assert sent(working.worker.flush(99.0), Signal) == []
 
 
-def test_starts_of_dags_are_named_by_their_number_within_the_task() -> None:
+def test_equal_starts_of_dags_are_named_by_their_number_within_the_task() -> None:
     working = Working()
     working.get(attempt(0, 2))
     for call in (3, 5):
         working.worker.signal(attempt(0, 2), call, "start_dag", {}, None, 0.0)
     keys = [message.key for message in sent(working.worker.flush(0.0)) if isinstance(message, Signal)]
-    assert keys == [start_key(attempt(0), 1), start_key(attempt(0), 2)]
+    assert keys == [start_key(attempt(0), parse_start_key(keys[0]).content, number) for number in (1, 2)]
 
 
 def test_signals_of_ended_attempt_are_dropped() -> None:

@@ -32,6 +32,15 @@ def definition_of(run: RunId, data: bytes | None, definitions: Definitions) -> W
     return _checked_workflow(definitions.workflow(data))
 
 
+def at_most_once_tasks(data: object, definitions: Definitions) -> list[str]:
+    """The names of the tasks with `at_most_once` in a stored dag. A missing or invalid dag runs no task at all."""
+    try:
+        tasks = definitions.dag(data).spec.tasks if isinstance(data, bytes) else ()
+    except PeerError:
+        return []
+    return [task.name for task in tasks if task.at_most_once]
+
+
 def _checked_dag(definition: DagDefinition) -> DagDefinition:
     try:
         check(definition.spec)

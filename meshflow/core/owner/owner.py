@@ -20,7 +20,7 @@ from meshflow.core.owner.admission import FIRST_EPOCH, Admission, admit
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.claims import Claims, ClaimSettings, Load
 from meshflow.core.owner.dagowner import DagOwner
-from meshflow.core.owner.definitions import Definitions
+from meshflow.core.owner.definitions import Definitions, at_most_once_tasks
 from meshflow.core.owner.large_inputs import inputs_bytes
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
@@ -37,6 +37,7 @@ from meshflow.core.wall_clock import WallClock
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import (
     DagCreation,
+    DagLookup,
     LogAppend,
     PendingAsks,
     Purpose,
@@ -340,6 +341,10 @@ class Owner:
                 return self._appended(run, answers, now)
             case DagCreation(run=run, name=name):
                 return self._created(run, name)
+            case DagLookup(run=run, dag=dag) if run in self._workflows:
+                self._agenda.touch(run)
+                tasks = at_most_once_tasks(answers[0], self._definitions)
+                return self._workflows[run].dag_looked_up(dag, tasks, self._wall.at(now))
             case RunClosure(run=run):
                 return self._closed_workflow(run)
             case _:

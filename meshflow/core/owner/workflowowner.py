@@ -6,6 +6,7 @@ Invariants:
 2. A signal is answered after the log contains the change that it has caused.
 3. A stop reaches every open dag run through its record, so it is not lost if a node dies. A message only makes it
    faster.
+4. A dag run that may repeat the work of another one does not start if it has a task with `at_most_once`.
 """
 
 import math
@@ -18,7 +19,7 @@ from meshflow.core.run.outcome import is_outcome, with_note
 from meshflow.core.run.provenance import instant
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
-from meshflow.protocol.asks import DagCreation, PendingAsks, RunClosure
+from meshflow.protocol.asks import DagCreation, DagLookup, PendingAsks, RunClosure
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.messages import Owned, RunOpen, Signal, SignalAnswer
@@ -33,7 +34,7 @@ from meshflow.protocol.records import (
     Stop,
     StopAsked,
 )
-from meshflow.protocol.requests import AskStop, CreateRun, RemoveDocument, SetFields, UpdateRun
+from meshflow.protocol.requests import AskStop, CreateRun, GetBlob, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import Struct, replace
 
 _ENTRY_BYTES = 128
@@ -64,6 +65,10 @@ class WorkflowOwner:
         self._created: dict[str, None] = {}
         self._dag_owners: dict[str, NodeId] = {}
         self._claimed: dict[str, None] = {}
+        self._at_most_once: dict[str, Sequence[str]] = {}
+        """The names of such tasks, for each dag whose definition was read."""
+        self._postponed: dict[str, dict[str, tuple[NodeId, Signal]]] = {}
+        """The requests that wait for a definition, with their senders, by dag and key."""
         self._is_ending = False
         self._started_at = record.started_at if record.started_at is not None else record.created_at
         self._ended_at = math.nan
@@ -136,8 +141,7 @@ class WorkflowOwner:
         arguments = signal.arguments
         match signal.action:
             case "start_dag":
-                self._start_dag(sender, signal, wall_at)
-                return []
+                return self._start_dag(sender, signal, wall_at)
             case "join_dags":
                 return self._join(sender, signal)
             case "dag_ended":
@@ -159,19 +163,36 @@ class WorkflowOwner:
             case _:
                 return [Send(sender, SignalAnswer(signal.key, None, f"unknown signal {signal.action!r}"))]
 
-    def _start_dag(self, sender: NodeId, signal: Signal, wall_at: float) -> None:
-        dag = str(signal.arguments.get("name", ""))
-        outcome = self.fold.start_dag(dag, signal.key, signal.data)
+    def _start_dag(self, sender: NodeId, signal: Signal, wall_at: float) -> list[Effect]:
+        dag, position = str(signal.arguments.get("name", "")), _int(signal.arguments.get("position"))
+        outcome = self.fold.start_dag(dag, signal.key, signal.data, position or None)
         if isinstance(outcome, str):
-            answer = SignalAnswer(signal.key, {"dag_name": None}, outcome)
             if not outcome:
                 self.log.add(DagRefused(dag, signal.key), size_bytes=_ENTRY_BYTES)
-        else:
-            answer = SignalAnswer(signal.key, {"dag_name": outcome.name})
-            if outcome.name not in self.fold.dags:
-                record = signal.arguments.get("dependencies")
-                self._start(replace(outcome, dependencies=record) if isinstance(record, bytes) else outcome, wall_at)
-        self._answer(sender, answer)
+            return self._answer(sender, SignalAnswer(signal.key, {"dag_name": None}, outcome))
+        if outcome.name not in self.fold.dags:
+            if outcome.may_repeat and dag not in self._at_most_once:
+                return self._look_up_dag(dag, sender, signal)
+            if outcome.may_repeat and self._at_most_once[dag]:
+                return self._answer(sender, _refuse_repetition(signal.key, dag, self._at_most_once[dag][0]))
+            record = signal.arguments.get("dependencies")
+            self._start(replace(outcome, dependencies=record) if isinstance(record, bytes) else outcome, wall_at)
+        return self._answer(sender, SignalAnswer(signal.key, {"dag_name": outcome.name}))
+
+    def _look_up_dag(self, dag: str, sender: NodeId, signal: Signal) -> list[Effect]:
+        """Postpone a `start_dag` until the store has returned the definition of the dag."""
+        self._postponed.setdefault(dag, {})[signal.key] = sender, signal
+        purpose = DagLookup(self.run, dag)
+        return [] if self._asks.is_pending(purpose) else [self._asks.ask(purpose, GetBlob(self.run, f"dag/{dag}"))]
+
+    def dag_looked_up(self, dag: str, at_most_once: Sequence[str], wall_at: float) -> list[Effect]:
+        """Process the postponed requests for a dag, which has these tasks with `at_most_once`."""
+        self._at_most_once[dag] = at_most_once
+        effects: list[Effect] = []
+        for sender, signal in self._postponed.pop(dag, {}).values():
+            if not self._is_ending:
+                effects += self._start_dag(sender, signal, wall_at)
+        return effects
 
     def _answer(self, sender: NodeId, answer: SignalAnswer) -> list[Effect]:
         """Send the answer if this node is still the owner. An outdated owner does not know the latest dag runs."""
@@ -335,6 +356,15 @@ class WorkflowOwner:
             self.fold.apply(entry)
             self.log.add(entry, then=[self.final_ask()])
         return self.log.flush(wall_at)
+
+
+def _refuse_repetition(key: str, dag: str, task: str) -> SignalAnswer:
+    error = (
+        f"start_dag({dag!r}) is refused, because its task {task!r} has at_most_once and might run twice: a repeated "
+        "task gave start_dag other data than its earlier attempt; give the same data in each attempt, without times "
+        "or random values"
+    )
+    return SignalAnswer(key, {"dag_name": None, "kind": "RequestFailed"}, error)
 
 
 def _outcome(value: object) -> State | None:

@@ -82,10 +82,15 @@ OTHER_NOTEBOOK = Topic(
 )
 OLD_VERSIONS = Topic("replaced files take room in ", "meshflow gc --old-files FOLDER removes them", True)
 FAILED_CALLS = Topic("some calls have raised ", "`meshflow result RUN` shows them with their inputs")
+REPEATED_DAGS = Topic(
+    "a repeated task gave start_dag other data than its earlier attempt, so the sub-dags of both attempts ran: ",
+    "if that repeats work, keep times and random values out of the data",
+)
 
+_OF_RUNS = (FAILED_CALLS, PARTIAL, REPEATED_DAGS)
 _OF_FILES = (DROPPED, CHANGED_INPUTS, LOST_PATHS, UNWRITTEN, EDITED, OLD_VERSIONS)
 _OF_VALUES = (REPEATED, OVERRIDDEN, TWICE, ONE_ARGUMENT, MISSING_VALUE)
-_TOPICS = (FAILED_CALLS, PARTIAL, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, OTHER_NOTEBOOK, *_OF_FILES)
+_TOPICS = (*_OF_RUNS, *_OF_VALUES, FOLDER, VERSIONS, UNDECLARED, UNTRACED, OTHER_NOTEBOOK, *_OF_FILES)
 _STARTS = tuple(topic.note("") for topic in _TOPICS)
 _STARTS_BY_STEP = tuple(topic.note("") for topic in _TOPICS if topic.is_by_step)
 

@@ -4,7 +4,7 @@ ended.
 Invariants:
 1. The state follows from the blueprint and the log entries alone.
 2. The key of a request identifies it permanently. If the log already contains the key of a `start_dag`, the answer is
-   the dag run that was started then. So a task that runs again starts nothing twice.
+   the dag run that was started then. So a task that runs again starts nothing twice (`dag_requests.py`).
 3. Dag runs are named `<dag>:<n>`, where n counts the runs of this dag from 1, in the order of the log.
 4. The run ends when no dag run is open. After a stop no dag run is started. With `keep_going`, a failed dag run stops
    nothing: its `StopAsked` only sets the final state, and tasks that wait for it fail.
@@ -16,9 +16,12 @@ not wait for ever.
 from collections.abc import Container, Iterable
 from typing import assert_never
 
-from meshflow.core.run.notes import merged, with_notes
+from meshflow.core.run.dag_requests import DagRequests
+from meshflow.core.run.notes import REPEATED_DAGS, merged, with_notes
 from meshflow.core.run.outcome import is_more_severe
+from meshflow.ids import dag_run_name
 from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.keys import run_of
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,
@@ -55,7 +58,7 @@ class WorkflowRun:
         self.reason = self._notes = ""
         self.ended: State | None = None
         self._open: dict[str, None] = {}
-        self._by_key: dict[str, str] = {}
+        self._requests = DagRequests()
         self._counts: dict[str, int] = {}
 
     @property
@@ -97,21 +100,23 @@ class WorkflowRun:
         if loader := self.spec.loader:
             end = self.ends.get(f"{loader}:1")
             due = due if end is not None and end.state is State.COMPLETED else (loader,)
-        wanted = [dag for dag in due if f"autostart/{dag}" not in self._by_key]
+        wanted = [dag for dag in due if f"autostart/{dag}" not in self._requests.by_key]
         return tuple(DagStarted(f"{dag}:{self._counts.get(dag, 0) + 1}", dag, f"autostart/{dag}") for dag in wanted)
 
-    def start_dag(self, dag: str, key: str, data: Value | None) -> DagStarted | str:
+    def start_dag(self, dag: str, key: str, data: Value | None, position: int | None = None) -> DagStarted | str:
         """The dag run for a request with this key, or an error text. If an earlier request with the key has started
         one, it is returned again; a new one must be logged and applied. An empty text means that no more dag runs may
-        start, because the run is stopping."""
-        if key in self._by_key:
-            return self.dags[self._by_key[key]]
+        start, because the run is stopping. For `position`, see `DagRequests.has_diverged`."""
+        if name := self._requests.find(key, dag, data):
+            return self.dags[name]
         if dag not in self.spec.dags:
             known = ", ".join(repr(name) for name in self.spec.dags)
             return f"no dag {dag!r} in workflow {self.spec.name!r}; it has {known}"
         if self.stop is not Stop.NONE:
             return ""
-        return DagStarted(f"{dag}:{self._counts.get(dag, 0) + 1}", dag, key, data)
+        parent = self.dags.get(dag_run_name(run_of(key)))
+        may_repeat = self._requests.has_diverged(key, dag, position) or (parent is not None and parent.may_repeat)
+        return DagStarted(f"{dag}:{self._counts.get(dag, 0) + 1}", dag, key, data, may_repeat=may_repeat)
 
     def is_joined(self, caller: str, names: tuple[str, ...] | None, idle: Container[str]) -> bool:
         """Whether a `join_dags(names)` of the dag run `caller` may return, because none of `names` is open. None means
@@ -131,11 +136,13 @@ class WorkflowRun:
         """Apply one entry of the log. Entries of dag runs change nothing."""
         match entry:
             case DagStarted(name=name, dag=dag, key=key):
-                if key not in self._by_key:
+                if key not in self._requests.by_key:
                     self._counts[dag] = self._counts.get(dag, 0) + 1
-                    self._by_key[key] = name
+                    self._requests.add(entry)
                     self.dags[name] = entry
                     self._open[name] = None
+                    if entry.may_repeat:
+                        self._notes = merged(self._notes, REPEATED_DAGS.note(repr(dag)))
             case DagEnded(name=name):
                 if name in self._open:
                     del self._open[name]

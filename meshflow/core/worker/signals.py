@@ -7,15 +7,16 @@ Invariants:
 """
 
 import math
+from collections import Counter
 from collections.abc import Container
 
-from meshflow.ids import RunId
+from meshflow.ids import RunId, short_digest
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Effect
 from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Value
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, field
 
 FETCH_DATA = "fetch_data"
 """The action by which a task asks its node for the file of large data (`pickling/run_data.py`). It goes to no run."""
@@ -41,12 +42,19 @@ class PendingSignal(Struct, frozen=False):
     pause_s: float = _FIRST_PAUSE_S
 
 
+class _Starts(Struct):
+    """How often an attempt has sent `start_dag`."""
+
+    by_dag: Counter[str] = field(default_factory=Counter)
+    by_content: Counter[str] = field(default_factory=Counter)
+
+
 class PendingSignals:
     """The open calls of all tasks that run here."""
 
     def __init__(self) -> None:
         self._open: dict[str, PendingSignal] = {}
-        self._starts: dict[Attempt, int] = {}
+        self._starts: dict[Attempt, _Starts] = {}
         self._waiting: dict[Attempt, int] = {}
         """For each task that lends its slot, the number of places in which it waits at the same time."""
 
@@ -66,8 +74,7 @@ class PendingSignals:
         return self._waiting
 
     def add(self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None) -> None:
-        """Add a request of a task. The key of `start_dag` contains its number within the task and not the attempt, so
-        that a repeated task finds the dag run that it started before."""
+        """Add a request of a task."""
         if action == LEND_SLOT:
             self._begin_wait(attempt)
             return
@@ -76,11 +83,19 @@ class PendingSignals:
             return
         key = call_key(attempt, call)
         if action == "start_dag":
-            self._starts[attempt] = self._starts.get(attempt, 0) + 1
-            key = start_key(attempt, self._starts[attempt])
+            key, position = self._count_start(attempt, str(arguments.get("name")), arguments.get("digest"))
+            arguments = {**arguments, "position": position}
         if action == "join_dags":
             self._begin_wait(attempt)
         self._open[key] = PendingSignal(Signal(attempt.run, key, action, arguments, data), attempt, call)
+
+    def _count_start(self, attempt: Attempt, dag: str, data_digest: object) -> tuple[str, int]:
+        """The key of a `start_dag`, and its position among the requests of the attempt for this dag."""
+        starts = self._starts.setdefault(attempt, _Starts())
+        content = short_digest(f"{dag}/{data_digest}".encode(errors="surrogatepass"))
+        starts.by_dag[dag] += 1
+        starts.by_content[content] += 1
+        return start_key(attempt, content, starts.by_content[content]), starts.by_dag[dag]
 
     def answered(self, answer: SignalAnswer) -> list[Effect]:
         """The run has answered. A repeated answer changes nothing."""

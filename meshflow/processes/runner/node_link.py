@@ -16,7 +16,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from itertools import starmap
 from pathlib import Path
 
@@ -25,8 +25,10 @@ from meshflow.core.upkeep.result_generations import ANSWER_S
 from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
+from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import NodeId, RunId
 from meshflow.models.signal import Request, Response
+from meshflow.models.task_data import MultiTaskData, to_parts
 from meshflow.packing import datasets
 from meshflow.pickling import manager_proxies, run_data
 from meshflow.pickling.buffers import files
@@ -78,7 +80,7 @@ CACHE = RunId("")
 """This run id in a request means the current generation of the cache, which the node knows."""
 
 _REFUSAL_KINDS = {"start_dag": "DagNameUnknown"}
-"""The error for a refused action, if there is only one possible reason."""
+"""The error for a refused action, unless the answer names another `kind`."""
 
 
 class _Call(Struct, frozen=False):
@@ -97,6 +99,7 @@ class NodeLink:
         self._channel = channel
         self._results = ResultBuffer(progress)
         self._pid = os.getpid()
+        self._start_lock = threading.Lock()
         self._lock = threading.Lock()
         """Protects the following attributes, which a task's threads and the reader share."""
         self._number = 0
@@ -201,6 +204,11 @@ class NodeLink:
             raise RequestFailed("there will be no answer: the task or its node ended in the meantime")
         return call.answers
 
+    def start_lock(self) -> AbstractContextManager[object]:
+        """Lets one thread at a time send `start_dag`, because the owner compares attempts by the order of these
+        requests. A fork may have copied the lock while it was held, and cannot ask anyway."""
+        return self._start_lock if os.getpid() == self._pid else nullcontext()
+
     def ask_for_cached(self, number: int, request: StoreRequest, timeout_s: float) -> Answer:
         """Send a request as `ask` does, before the task starts. This creates no thread. None if there is no answer in
         time.
@@ -241,7 +249,7 @@ class NodeLink:
         return None if received is None else received[1]
 
     def _confirm(self) -> None:
-        """Wait for the answer to `CONFIRM`. The refusal of an older owner counts too, and a fork cannot ask."""
+        """Wait for the answer to `CONFIRM`. A fork cannot ask."""
         if os.getpid() == self._pid and self._number:
             self.ask(self._number, SignalRequest, CONFIRM, wire.encode_value({}), None)
 
@@ -421,26 +429,29 @@ class TaskClient:
         self.has_signalled = True
         arguments = dict(request.payload)
         data = arguments.pop("data", None)
-        if request.action == "start_dag" and (record := observer.flush()):
-            arguments["dependencies"] = record
-        pickled = None if data is None else datasets.dump_inline(data, what="the data for the dag")
-        reply = self._link.ask(self._number, SignalRequest, request.action, wire.encode_value(arguments), pickled)
+        if request.action == "start_dag":
+            reply = self._start_dag(arguments, data)
+        else:
+            reply = self._link.ask(self._number, SignalRequest, request.action, wire.encode_value(arguments), None)
+        result = reply.answers[0] if isinstance(reply.answers[0], dict) else {}
         if reply.error:
-            refusal = {"error": reply.error, "kind": _REFUSAL_KINDS.get(request.action)}
-            return Response(False, request.uid, payload=refusal)
-        result = reply.answers[0]
-        return Response(True, request.uid, payload=result if isinstance(result, dict) else None)
+            kind = result.get("kind", _REFUSAL_KINDS.get(request.action))
+            return Response(False, request.uid, payload={"error": reply.error, "kind": kind})
+        return Response(True, request.uid, payload=result)
+
+    def _start_dag(self, arguments: dict[str, object], data: MultiTaskData | None) -> StoreAnswers:
+        if record := observer.flush():
+            arguments["dependencies"] = record
+        pickled = None
+        if data is not None:
+            pickled = datasets.dump_inline(data, what="the data for the dag")
+            arguments["digest"] = digest_of(to_parts(data))  # Pickles of equal data differ between processes.
+        with self._link.start_lock():
+            return self._link.ask(self._number, SignalRequest, "start_dag", wire.encode_value(arguments), pickled)
 
     def begin(self, settle_s: float) -> None:
-        """Send `BEGIN`, which is no effect of the task.
-
-        Raises:
-            RequestFailed: the owner knows no limits.
-        """
-        if self._link.ask(self._number, SignalRequest, BEGIN, wire.encode_value({"settle_s": settle_s}), None).error:
-            raise RequestFailed(
-                "the task has concurrency or rate, but an older node manages its run; upgrade that node"
-            )
+        """Send `BEGIN`, which is no effect of the task."""
+        self._link.ask(self._number, SignalRequest, BEGIN, wire.encode_value({"settle_s": settle_s}), None)
 
     def stop_fileno(self) -> int:
         """A descriptor that becomes readable when the run asks the task to stop; see `meshflow.models.signal`."""

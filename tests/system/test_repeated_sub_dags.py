@@ -1,0 +1,95 @@
+"""A task that runs again gets the sub-dags of its own data."""
+
+import pytest
+
+from meshflow.protocol.records import State
+from tests.system.real_mesh import eventually, finish, printed
+from tests.system.releases import RELEASES, source_of, using
+
+pytestmark = pytest.mark.system
+
+SCRIPT = """
+import os, time
+from pathlib import Path
+
+import numpy
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+FOLDER = Path(__file__).parent
+
+def spread(data, store, signal, context):
+    is_first = not (FOLDER / "started").exists()
+    names = {{}}
+    for sample in "bc" if is_first else {second!r}:
+        data["sample"], data["more"] = sample, {more}
+        names[sample] = signal.start_dag("one", data=data)
+    signal.join_dags(names.values())
+    if is_first:
+        (FOLDER / "started").touch()
+        {trouble}
+    print(*(store.get(name.replace(":", "")) for name in names.values()))
+
+def reduce(data, store, signal, context):
+    store.set(context.dag_name.replace(":", ""), data["sample"])
+    store.push("reduced", data["sample"])
+
+main = Dag("main")
+main.define({{PythonTask("spread", spread, retries={retries}, retry_delay=0): None}})
+one = Dag("one", autostart=False)
+one.define({{PythonTask("reduce", reduce, at_most_once={at_most_once}): None}})
+"""
+
+
+def script(folder, **changes):
+    usual = {"second": "acb", "more": None, "trouble": "raise OSError", "retries": 1, "at_most_once": False}
+    (folder / "spread.py").write_text(SCRIPT.format(**usual | changes))
+    return folder / "spread.py"
+
+
+def outcome(run):
+    assert finish(run) is State.COMPLETED, run.reason
+    return printed(run)[-1], "".join(sorted(run.store.get("reduced")))
+
+
+@pytest.mark.parametrize("more", ["None", "numpy.arange(300_000)"])
+def test_a_further_attempt_gets_the_results_of_its_own_data(calm, tmp_path, more):
+    run = calm.submit(script(tmp_path, more=more), keep_data=True)
+    assert outcome(run) == ("a c b", "abc")
+    assert any("the sub-dags of both attempts ran: 'one'" in note for note in run.notes)
+
+
+def test_a_timestamp_in_the_data_does_not_repeat_a_task_with_at_most_once(calm, tmp_path):
+    run = calm.submit(script(tmp_path, second="bc", more="time.time()", at_most_once=True))
+    assert finish(run) is State.FAILED
+    assert "RequestFailed: start_dag('one') is refused, because its task 'reduce' has at_most_once" in run.reason
+    assert sorted(run.store.get("reduced")) == ["b", "c"]
+
+
+def test_after_the_death_of_its_node_a_task_finds_data_whose_pickle_differs(mesh):
+    mesh.environment["PYTHONHASHSEED"] = "1"
+    mesh.start("first")
+    mesh.await_ready()
+    path = script(mesh.work, second="cb", more="set('abcdefgh')", trouble="time.sleep(600)", retries=0)
+    run = mesh.submit(path, keep_data=True)
+    eventually((mesh.work / "started").exists, "the sub-dags have ended")
+    mesh.environment["PYTHONHASHSEED"] = "2"
+    mesh.start("second")
+    mesh.await_ready("second")
+    mesh.await_nodes(2)
+    mesh.kill("first")
+    assert (outcome(run), run.notes) == (("c b", "bc"), [])
+
+
+def test_after_an_upgrade_a_task_finds_the_sub_dags_that_were_numbered_by_position(mesh, tmp_path):
+    with using(mesh, source_of(RELEASES["0.3.0"], tmp_path / "release")):
+        mesh.start("old")
+        mesh.await_ready()
+        path = script(mesh.work, second="cb", trouble="time.sleep(600)", retries=0)
+        assert mesh.cli("submit", path, "--keep-data").returncode == 0
+    eventually((mesh.work / "started").exists, "the sub-dags have ended")
+    mesh.kill("old")
+    mesh.start("new")
+    mesh.await_ready("new")
+    run = mesh.client().run()
+    assert (outcome(run), run.notes) == (("c b", "bc"), [])
