@@ -1,39 +1,21 @@
 """Stores and fetches the large data of a run's tasks and arguments (`pickling/run_data.py`)."""
 
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from typing import TYPE_CHECKING
 
-from meshflow.errors import DataStoreValueError, PickleFailed, UsageError
+from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol import parts
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import PutBlob, Refused
-from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.connection.mesh import Mesh
 from meshflow.store.base import perform_steps
 
 if TYPE_CHECKING:
-    from meshflow.packing.submission import Submission
     from meshflow.pickling.pickler import Large
     from meshflow.pickling.run_data import Fetch
     from meshflow.session.runs.session import Session
-
-
-def for_nodes(submission: "Submission", mesh: Mesh) -> "Submission":
-    """The submission in a form that all nodes can load.
-
-    Raises:
-        UsageError: there is none; the message names the nodes to upgrade.
-    """
-    if not submission.data:
-        return submission
-    with suppress(NoMesh):
-        mesh.nodes()  # Others may have joined since this client has last heard of them.
-    old = sorted(each.name for each in mesh.living() if each.is_older and not each.is_keeper)
-    try:
-        return submission.without_data() if old else submission
-    except (PickleFailed, DataStoreValueError) as problem:
-        raise UsageError(f"{problem}; or upgrade {', '.join(old)}, because only older nodes have this limit") from None
 
 
 def fetcher(client: "Session", run: RunId) -> "Fetch":

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 
-from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.member import Member
@@ -27,16 +26,6 @@ told: set[str] = set()
 
 _checked: set[int] = set()
 """Hashes of the packages, queues and nodes for which it has asked."""
-
-
-def refuse_old_nodes(mesh: Mesh) -> None:
-    """Raises:
-    UsageError: some would not know a declared environment.
-    """
-    if any(member.is_older for member in mesh.living()):
-        mesh.nodes()  # They may have been replaced since this client has last heard of them.
-    if old := [member.name for member in mesh.living() if member.is_older]:
-        raise UsageError(f"older nodes make no environments; upgrade {', '.join(old)}: meshflow up --restart")
 
 
 def warn_of_misfits(run: RunId, dags: Iterable[DagDefinition], mesh: Mesh) -> None:

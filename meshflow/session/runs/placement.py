@@ -52,7 +52,7 @@ def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -
     return placed(restricted(submission, Part(spec.placement.only, spec.placement.until)), spec.placement)
 
 
-def remaking(submission: Submission, mesh: Mesh) -> Submission:
+def remaking(submission: Submission) -> Submission:
     """The submission that makes those results again which were made with other versions than would run now.
 
     Raises:

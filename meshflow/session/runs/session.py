@@ -162,8 +162,8 @@ class Session:
             UsageError: the store refuses the arguments, the time has passed, or the `id` is that of another submission.
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
-        from meshflow.session.runs.data import for_nodes, save_data
-        from meshflow.session.runs.fit_check import refuse_old_nodes, warn_of_misfits
+        from meshflow.session.runs.data import save_data
+        from meshflow.session.runs.fit_check import warn_of_misfits
         from meshflow.session.runs.part import Part, restricted
         from meshflow.session.runs.placement import check_placement, placed, remaking
         from meshflow.session.runs.start_times import start_of
@@ -181,10 +181,8 @@ class Session:
         part = self._completed_part(submission, part) if part.only else part
         placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
         check_placement(submission, placement, self.mesh)
-        if submission.environments.locks:
-            refuse_old_nodes(self.mesh)
-        submission = placed(restricted(for_nodes(submission, self.mesh), part), placement)
-        submission = remaking(submission, self.mesh) if remake else submission
+        submission = placed(restricted(submission, part), placement)
+        submission = remaking(submission) if remake else submission
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):
             return earlier
