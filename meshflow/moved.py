@@ -51,6 +51,7 @@ _ROOMS = (
     ),
     ("client", "services", "aide_process:monitor private_node"),
     ("client", "session.calls", "async_calls call_future:future call_spans:calls calls chained_calls:dependencies"),
+    ("client", "session.calls", "call_progress:progress"),
     (
         "client",
         "session.connection",
@@ -157,7 +158,7 @@ _ROOMS = (
         "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
         "program script snapshot",
     ),
-    ("models", "sources.state", "caller:call_settings module_values"),
+    ("models", "sources.state", "caller:call_settings changed_values contents:mutations module_values"),
     (
         "network",
         "network",
@@ -453,7 +454,9 @@ _DEFINITIONS = {
     "sources.importer": (
         "Entered:ActiveSnapshot Provider:SnapshotProvider enter:activate entered:active note_on:failure_hint"
     ),
-    "sources.local_modules": "Neighbours:LocalModuleFinder",
+    "sources.local_modules": "Neighbours:LocalModuleFinder _First:sources.state.changed_values.WatchedModule",
+    "sources.state.changed_values": "Imported:WatchedModule",
+    "sources.state.mutations": "Contents:MutationDetector",
     "sources.module_state": "patches_by:find_patches",
     "sources.notebook": "named:with_cell_names",
     "sources.program": "Brought:ProgramContext brought_by:load_context",

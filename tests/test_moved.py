@@ -15,7 +15,7 @@ EARLIER = (
     *("meshflow.settings", "meshflow.run_handle", "meshflow.local_mesh", "meshflow.wire", "meshflow.cron"),
     *("meshflow.core.graph", "meshflow.core.messages", "meshflow.core.dagrun", "meshflow.core.retrying"),
     *("meshflow.runtime.child", "meshflow.runtime.transport.node", "meshflow.runtime.serve"),
-    *("meshflow.sim.world", "meshflow.chaos.checker"),
+    *("meshflow.sim.world", "meshflow.chaos.checker", "meshflow.client.call_progress"),
 )
 
 

@@ -24,14 +24,7 @@ from typing import Any
 
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
-from meshflow.errors import (
-    DataStoreValueError,
-    MeshflowError,
-    PickleFailed,
-    StoreUnavailable,
-    UsageError,
-    WorkflowError,
-)
+from meshflow.errors import MeshflowError, StoreUnavailable, UsageError, WorkflowError
 from meshflow.ids import RunId, dag_run_id
 from meshflow.interpreter.process_environment import REMOVED
 from meshflow.interpreter.variable_reads import replay_variables
@@ -153,8 +146,7 @@ class LoadTask(BaseTask, ABC):
         self._first_arguments = submission.arguments
         self._variables = dict(variables)
         self._folder = recipe.base_folder or current_folder()
-        if submission.environments != Environments():  # Otherwise older nodes can load it.
-            self._environments = submission.environments
+        self._environments = submission.environments
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
@@ -168,7 +160,7 @@ class LoadTask(BaseTask, ABC):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
         with working_in(self._folder), replay_variables(self._variables), packing_with(self._environments):
-            result = _for_any_node(self._pack())
+            result = self._pack()
         if result.shared_output:
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
@@ -204,13 +196,6 @@ class LoadTask(BaseTask, ABC):
         for request in (*requests, creation):
             if isinstance(answer := client.ask(request), Refused):
                 raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
-
-
-def _for_any_node(submission: Submission) -> Submission:
-    """The submission without separate data, which older nodes cannot load, unless that is too large."""
-    with suppress(PickleFailed, DataStoreValueError):
-        return submission.without_data()
-    return submission
 
 
 def _check_dags(stored: WorkflowSpec, now: WorkflowSpec) -> None:
@@ -306,7 +291,7 @@ def main(result_path: str) -> None:
     task, folder = pickler.loads(sys.stdin.buffer.read())
     result: Any
     try:
-        packed = _for_any_node(task.pack_in_process(folder))
+        packed = task.pack_in_process(folder)
         data = {key: bytes(each) for key, each in packed.data.items()}
         # The rest belongs to this process.
         result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output, data=data)

@@ -40,7 +40,7 @@ class Entry(NamedTuple):
     action: Any
     inputs: Sequence[str]
     outputs: Sequence[str]
-    implied: Sequence[str]
+    implied: Sequence[str] = ()
     """The inputs that the step has not declared itself."""
 
 

@@ -26,6 +26,7 @@ class Workflow:
 
     _parts: Mapping[str, WorkflowFunction[...]] = {}
     """The decorated functions of the script that only run as parts of others."""
+    _script: Script | None = None
 
     def __init__(self, queue: str = "workflow", clear_data_store: bool = True) -> None:
         """Only nodes that serve `queue` manage its runs. `clear_data_store` removes a run's document when the run
@@ -37,7 +38,7 @@ class Workflow:
         self._dags: dict[str, Dag | WorkflowFunction[...]] = {}
         self._parameters = Parameters()
         self._provided_arguments: dict[str, Any] = {}
-        self._script: Script | None = None
+        self._script = None
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_script": None}  # Modules stay in their process.

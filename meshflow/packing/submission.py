@@ -283,7 +283,7 @@ def pack_dag(
 
 
 def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
-    return getattr(code.snapshot, "imported", None)  # The snapshot in a stored schedule may lack it.
+    return None if code.snapshot is None else code.snapshot.imported
 
 
 def _check_dags(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any]) -> None:

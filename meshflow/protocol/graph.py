@@ -15,6 +15,7 @@ from operator import eq, is_not, ne
 from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.protocol.structs import Struct, tagged
 
 OF_LISTS = "/"
@@ -226,6 +227,7 @@ class Edge(NamedTuple):
     slot: str | None = None
 
 
+@reads_older_fields()  # The tasks of a flow of flows contain it.
 class DagSpec(Struct, tag=82):
     """A dag blueprint: tasks in definition order, edges in schema order."""
 
@@ -347,6 +349,7 @@ class WorkflowSpec(Struct, tag=83):
     """The one that was named for the whole run (`packing/environments.py`), which a retry keeps."""
 
 
+@reads_older_fields()
 class DagDefinition(Struct, tag=84):
     """A dag with its pickled tasks, as it is stored: `{digest: bytes}`."""
 

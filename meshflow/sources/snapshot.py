@@ -20,6 +20,7 @@ from meshflow.ids import short_digest
 from meshflow.interpreter import outline
 from meshflow.moved import stored_as
 from meshflow.protocol import wire
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.sources.source_files import SUFFIXES, PinnedFile, absolute_name, read_file
 
 MOVED = "//="
@@ -28,6 +29,7 @@ among the roots and contains no files, so that nodes of version 0.1.0 can import
 
 
 @stored_as("meshflow.models.snapshot")
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class Snapshot:
     """The files, with their digests. Their content is read when it is stored."""
@@ -48,8 +50,9 @@ class Snapshot:
     """Other packages that the code imports, with the versions that they report, if they have been imported."""
     pinned: "Mapping[str, PinnedFile] | None" = None
     """Files that may have changed on disk, by their original paths."""
-    imported: tuple[str, ...] = ()
-    """The paths of the script, and of the modules that it needs and that were imported when the snapshot was taken."""
+    imported: tuple[str, ...] | None = None
+    """The paths of the script, and of the modules that it needs and that were imported when the snapshot was taken.
+    None: it is from a stored schedule that lacks them."""
     foreign: tuple[str, ...] = ()
     """The top-level modules that the code imports anywhere, and that are not in it."""
 

@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 
 from meshflow.errors import UsageError
 from meshflow.labels import label_of
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.tasks.foresight import Late, RowsUnknown
 from meshflow.tasks.mapping import MAX_ROWS
 from meshflow.tasks.step_rows import are_equal, column
@@ -140,6 +141,12 @@ class Group(Operation):
         return {name: self._value(rows[0], name) for name in self.keys} | {name: column(rows, name) for name in others}
 
 
+def _with_other_keys(values: list[object]) -> list[object]:
+    """In stores of format 11, a join has three fields, and the same keys on both sides."""
+    return [values[0], *values] if len(values) == 3 else values
+
+
+@reads_older_fields(_with_other_keys)
 @dataclass(frozen=True, slots=True)
 class Join(Operation):
     """One row for each pair with the same keys."""

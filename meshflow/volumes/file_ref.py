@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass, field
 
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.volumes.volume import Volume
 
 
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class FileRef:
     """One version of a file. Its text form is the key, which is also the path of the file in steps that have it as an
@@ -26,11 +28,6 @@ class FileRef:
     def __str__(self) -> str:
         return self.key
 
-    # As those of `dataclass`, which look up the fields each time. A merge gets thousands of references.
-
     def __getstate__(self) -> list[object]:
-        return [self.volume, self.key, self.type, self.size, self.sha256, getattr(self, "mode", None)]
-
-    def __setstate__(self, state: list[object]) -> None:
-        for name, value in zip(self.__slots__, state, strict=False):
-            object.__setattr__(self, name, value)
+        # As that of `dataclass`, which looks up the fields each time. A merge gets thousands of references.
+        return [self.volume, self.key, self.type, self.size, self.sha256, self.mode]

@@ -69,7 +69,7 @@ def load_file(ref: FileRef, type: str | FileType | None = None, *, encoding: str
     if not isinstance(ref, FileRef):
         raise UsageError(f"{ref!r:.80} is no file on a volume; give what save_file has returned")
     file_type = _resolve_type(ref.type if type is None else type)
-    is_legacy = getattr(ref, "mode", None) is None  # Only references of version 0.1.0 have none.
+    is_legacy = ref.mode is None  # Only references of version 0.1.0 have none.
     load = load_legacy_yaml if file_type.name == "yaml" and is_legacy else file_type.load
     with Storage(ref.volume).opened(ref) as file, errors_in_file(ref.key, Exception):
         return load(file if encoding is None else _in_utf8(file.read(), encoding))

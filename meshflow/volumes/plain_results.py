@@ -70,7 +70,7 @@ def _leaf_to_plain(value: Any, volume: Volume) -> object:
     if kind is PosixPath:
         return ["path", str(value)]
     if kind is FileRef and value.volume == volume:
-        return ["file", [value.key, value.type, value.size, value.sha256, getattr(value, "mode", None)]]
+        return ["file", [value.key, value.type, value.size, value.sha256, value.mode]]
     is_numpy = numpy is not None and kind.__module__ == "numpy" and (kind is numpy.ndarray or numpy.isscalar(value))
     if is_numpy and value.dtype.kind in _ARRAY_KINDS and value.dtype.itemsize:
         shape = [*value.shape] if kind.__name__ == "ndarray" else None

@@ -454,7 +454,7 @@ class Staging:
         for each in inputs:
             produced, is_complete = self._made_earlier(each)
             for key, ref in produced.items():
-                found[key] = File(FileState(ref.size, ref.sha256), getattr(ref, "mode", None))
+                found[key] = File(FileState(ref.size, ref.sha256), ref.mode)
             for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
                 state = storage.existing_state(key, earlier[key].state if key in earlier else None)
                 is_same = key in earlier and state is earlier[key].state  # A `chmod` changes the stamp.

@@ -9,6 +9,7 @@ from typing import Any, Self
 from meshflow.config.document import read_entry
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.moved import former_names
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.system.node_paths import text_for_nodes
 
 ALIASES = {"id": "name"}
@@ -25,6 +26,7 @@ class BadVolume(UsageError):
 
 
 @former_names(options_here="resolved_options")
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class Volume:
     """A place for files. Its URL must have the same meaning on every node."""
@@ -61,10 +63,6 @@ class Volume:
 
     def __getstate__(self) -> list[object]:  # As for `FileRef`.
         return [self.name, self.url, self.options]
-
-    def __setstate__(self, state: list[object]) -> None:
-        for name, value in zip(self.__slots__, state, strict=False):
-            object.__setattr__(self, name, value)
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> Self:
