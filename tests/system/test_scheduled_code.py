@@ -148,3 +148,25 @@ def test_scheduled_workflow_function_is_called_for_each_run(client: Client, capl
     assert first[0] == second[0] == "a"
     assert first[1] != second[1]
     assert "day stays" in caplog.text
+
+
+LARGE = """
+from meshflow import task, workflow
+
+@workflow
+def large():
+    return task(lambda data: len(data), name="size")(bytes(3_000_000))
+"""
+
+
+def test_large_data_of_a_scheduled_run_reaches_its_tasks_and_its_retry(client: Client, tmp_path: Path) -> None:
+    (script := tmp_path / "large.py").write_text(LARGE)
+    plan = client.schedules.add("* * * * * *", script, overlaps=False)
+    try:
+        records = eventually(lambda: [each for each in client.runs() if each.scheduled_by == plan.id], "it has a run")
+    finally:
+        client.schedules.remove(plan.id)
+    run = client.run(records[0].run)
+    assert (finish(run), run.result()) == (State.COMPLETED, 3_000_000)
+    again = run.retry(same_code=True, again="size")
+    assert (finish(again), again.result()) == (State.COMPLETED, 3_000_000)
