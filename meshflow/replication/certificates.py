@@ -5,8 +5,9 @@ the same organization for members of its cluster, so there are no users and no p
 both authorities are trusted.
 """
 
-from collections.abc import Sequence
-from contextlib import suppress
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from meshflow.network.mesh_key import MeshKey
 from meshflow.system.durable_files import replace_file
+from meshflow.system.platforms import fcntl
 
 _PURPOSE = b"meshflow store authority 1"
 _PEM = serialization.Encoding.PEM
@@ -48,15 +50,35 @@ def certificates(state: Path, keys: Sequence[MeshKey]) -> Certificates:
     """
     files = Certificates(state / "store-authorities.pem", state / "store-host.pem")
     label = f"For the keys {' '.join(key.fingerprint for key in keys)}\n".encode()
-    with suppress(FileNotFoundError):
-        if all(path.read_bytes().startswith(label) for path in files):
-            return files
+    if _are_current(files, label):
+        return files
+    with _locked(state):  # A second writer would replace the private key while the first one loads the certificate.
+        if not _are_current(files, label):
+            _write(files, label, keys)
+    return files
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # Network file systems lock no folders.
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _are_current(files: Certificates, label: bytes) -> bool:
+    return all(path.exists() and path.read_bytes().startswith(label) for path in files)
+
+
+def _write(files: Certificates, label: bytes, keys: Sequence[MeshKey]) -> None:
     authorities = (_certificate(key, _authority(key), is_authority=True) for key in keys)
     replace_file(files.authorities, label + b"".join(authorities))
     own = ec.generate_private_key(ec.SECP256R1())
     secret = own.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     replace_file(files.own, label + _certificate(keys[0], own, is_authority=False) + secret)
-    return files
 
 
 def _authority(key: MeshKey) -> ec.EllipticCurvePrivateKey:
