@@ -132,6 +132,7 @@ class Downloads(FileStates):
         seconds = changed_at if isinstance(changed_at, int | float) else time.time()
         # The last nanosecond shows a change even if it is within the same tick of the disk's clock as the original.
         os.utime(target, ns=(time.time_ns(), round(seconds * 1e6) * 1000 + 1))
-        mode = found["mode"] if self._is_local else ref.mode  # Those of version 0.1.0 have none.
+        recorded_mode = None if ref is None else ref.mode
+        mode = found["mode"] if self._is_local else recorded_mode
         if mode is not None:
             os.chmod(target, mode & MODE | _OWNER_MODE)
