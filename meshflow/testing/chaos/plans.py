@@ -13,7 +13,8 @@ from functools import partial
 PART_COUNT = 5
 LINK_COUNT = 4
 SUB_DAG_COUNT = 3
-WRITER_COUNT = 6
+WRITER_COUNT = 10
+"""Each takes a quarter of a second, so the chain outlasts the longest time before a fault, also on a fast machine."""
 LONG_COUNT = 2
 READER_COUNT = 18
 DATA_FILE = "data/number"
