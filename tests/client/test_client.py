@@ -91,8 +91,8 @@ def test_a_submitted_run_is_stored_whole_before_submit_returns(mesh: FakeMesh, c
     assert len(run.id) == 24
 
 
-def test_submit_notifies_node_of_new_run(mesh: FakeMesh, client: Client, script: Path) -> None:
-    run = client.submit(script)
+def test_submit_notifies_node_of_new_run(mesh: FakeMesh, client: Client) -> None:
+    run = client.submit("simple")
     assert mesh.alice.heard[-1] == RunOpen(run.id)
 
 

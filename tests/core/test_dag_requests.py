@@ -1,4 +1,4 @@
-"""Which dag run a repeated task gets for each `start_dag`: from the requests at its node to the answers of the owner."""
+"""Which dag run a repeated task gets for each `start_dag`: from its node to the answer of the owner."""
 
 import random
 

@@ -127,7 +127,7 @@ def test_node_sends_notice_for_run_on_unserved_queue(make_mesh: MakeMesh, receiv
     mesh = make_mesh(environment={f"MESHFLOW_NOTIFY__{key}": text for key, text in told.items()})
     mesh.start("a", ("task",), 1)
     mesh.await_ready()
-    run = mesh.submit(mesh.write("scan.py", FLOW))
+    run = mesh.submit(mesh.write("scan.py", FLOW), queue="night")
     eventually(lambda: receiver.notices, "the notice comes")
     assert receiver.notices[0]["reason"] == str(run.explain())
     run.cancel()

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import ANY
 
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import datasets
@@ -37,7 +38,7 @@ def test_start_dag_sends_name_and_data_and_returns_the_name_of_the_run(bench: Su
     attempt = bench.start(start)
     signal = asked(bench, attempt)
 
-    assert (signal.action, signal.arguments) == ("start_dag", {"name": "sub"})
+    assert (signal.action, signal.arguments) == ("start_dag", {"name": "sub", "digest": ANY})
     assert signal.data is not None
     assert datasets.load_data(signal.data)["x"] == 1
     bench.supervisor.answer(attempt, signal.call, {"dag_name": "sub:1"})
@@ -113,11 +114,27 @@ def test_threads_of_a_task_ask_at_the_same_time_and_each_gets_its_own_answer(ben
         from concurrent.futures import ThreadPoolExecutor
 
         with ThreadPoolExecutor(4) as pool:
-            data["names"] = list(pool.map(signal.start_dag, ["a", "b", "c", "d"]))
+            data["ended"] = list(pool.map(signal.is_completed, ["a", "b", "c", "d"]))
 
     attempt = bench.start(ask)
     signals = [asked(bench, attempt) for _ in range(4)]
     for signal in reversed(signals):
+        bench.supervisor.answer(attempt, signal.call, {"is_completed": signal.arguments["name"] in "ab"})
+
+    assert data_of(bench.end(attempt))["ended"] == [True, True, False, False]
+
+
+def test_threads_of_a_task_start_dags_one_at_a_time(bench: SupervisorBench) -> None:
+    def ask(data: Given, _store: Given, signal: Given, _context: Given) -> None:
+        from concurrent.futures import ThreadPoolExecutor
+
+        with ThreadPoolExecutor(4) as pool:
+            data["names"] = list(pool.map(signal.start_dag, ["a", "b", "c", "d"]))
+
+    attempt = bench.start(ask)
+    for _ in range(4):
+        signal = asked(bench, attempt)
+        assert not [each for each in bench.signals if each.attempt == attempt]
         bench.supervisor.answer(attempt, signal.call, {"dag_name": f"{signal.arguments['name']}:1"})
 
     assert data_of(bench.end(attempt))["names"] == ["a:1", "b:1", "c:1", "d:1"]
