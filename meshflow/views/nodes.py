@@ -183,7 +183,7 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int], runs: di
 
 def _several_stores(living: Sequence[Member]) -> list[Problem]:
     holders = sorted((member for member in living if member.has_store and member.store), key=lambda each: each.store)
-    ids = {member.store: member.store_id for member in holders if member.store_id}  # Older nodes know only the name.
+    ids = {member.store: member.store_id for member in holders if member.store_id}  # Some know only the name.
     stores = sorted({each.store_id or ids.get(each.store, each.store): each.store for each in holders}.values())
     if len(stores) > 1:
         return [
