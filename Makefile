@@ -11,7 +11,7 @@ WORKERS ?= 4
 # What tests may not skip for, by the names in the summary: REQUIRE="mongod podman".
 REQUIRE ?=
 PYTEST = $(BIN)/python -m pytest --quiet $(addprefix --require=,$(REQUIRE))
-# By files, so that the fixtures of a file are set up once, and in the order of tests/conftest.py.
+# By files, so that the fixtures of a file are set up once, and in the order of tests/durations.py.
 PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 MAKEFLAGS += --no-print-directory
 
@@ -24,7 +24,7 @@ find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run lint check unit test quick extras libraries system sim chaos bench figures docs build clean
+.PHONY: help setup run lint check unit test durations quick extras libraries system sim chaos bench figures docs build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -50,15 +50,17 @@ unit: WORKERS = auto
 unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulation: in a minute
 	@$(PYTEST) $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_UNIT))
 
-# The files that take longest are left to CI, which asks for the stress tests too.
-SLOW_FILES := $(if $(MESHFLOW_STRESS)$(MESHFLOW_LONG),,$(shell cat tests/slow_files.txt))
+# Most slow tests are left to CI, which asks for the stress tests too.
+SHORT := $(if $(MESHFLOW_STRESS)$(MESHFLOW_LONG),,--short)
 
-test: lint ## Run the checks and the tests, without the slowest files; the summary says what skipped tests need
+test: lint ## Run the checks, the quick tests, and each main feature end to end; the summary says what skipped tests need
 	@$(BIN)/mypy --no-error-summary & types=$$!; \
-	$(PYTEST) $(PARALLEL) $(addprefix --ignore ,$(SLOW_FILES)); status=$$?; \
-	$(if $(SLOW_FILES),echo "the $(words $(SLOW_FILES)) files in tests/slow_files.txt were left out; for all: MESHFLOW_STRESS=1 make test";) \
+	$(PYTEST) $(PARALLEL) $(SHORT); status=$$?; \
 	wait $$types || { echo "mypy has failed; to see why: make check"; exit 1; }; \
 	exit $$status
+
+durations: extras ## Run all tests of CI, and record the slow ones in tests/durations.txt
+	@MESHFLOW_STRESS=1 $(PYTEST) $(PARALLEL) --record-durations
 
 # Simulations and replacements of servers take half of the time, and use nothing that differs between Pythons.
 NOT_QUICK := tests/test_tidy.py tests/sim tests/containers tests/store/test_mongo_faults.py
@@ -69,10 +71,11 @@ quick: $(VENV)/.test ## Run the quick tests and the examples, for example on ano
 	@$(PYTEST) $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
 	@$(PYTEST) $(PARALLEL) $(QUICK_SYSTEM)
 
-EXTRAS := h5py netCDF4 pandas pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray zarr
+# tests/costs has the counts of this pandas.
+EXTRAS := h5py netCDF4 pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
-	@$(PIP) install -qq $(EXTRAS)
+	@$(call install,$(EXTRAS))
 
 LIBRARIES := astropy jax matplotlib numba opencv-python-headless torch
 
@@ -129,15 +132,17 @@ $(VENV)/.plain: setup.cfg pyproject.toml | $(VENV)/bin/python
 
 # The tests need uv anyway, and it installs their packages much faster than pip. It does not read pip's settings, so
 # pip does the work if it has an index of its own, and also if uv fails.
+install = { ! $(PIP) config list | grep -qE '\.(index-url|no-index)=' && \
+	{ [ -x $(BIN)/uv ] || $(PIP) install -qq uv; } && \
+	$(BIN)/uv pip install -qq --python $(BIN)/python --compile-bytecode $(1); } || $(PIP) install -qq $(1)
+
 # pytest compiles the tests when it first collects them: once here, not in each worker. Errors show when they run.
 $(VENV)/.test: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@{ ! $(PIP) config list | grep -qE '\.(index-url|no-index)=' && $(PIP) install -qq uv && \
-		$(BIN)/uv pip install -qq --python $(BIN)/python --compile-bytecode -e '.[test]' $(EDITABLE); } || \
-		$(PIP) install -qq -e '.[test]' $(EDITABLE)
+	@$(call install,-e '.[test]' $(EDITABLE))
 	@$(BIN)/python -m compileall -q -j 0 meshflow
-	@$(PYTEST) --collect-only $(addprefix --ignore ,$(SLOW_FILES)) >/dev/null || true
+	@$(PYTEST) --collect-only >/dev/null || true
 	@touch $(VENV)/.plain $@
 
 $(VENV)/.docs: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@$(PIP) install -qq -e '.[docs]' $(EDITABLE)
+	@$(call install,-e '.[docs]' $(EDITABLE))
 	@touch $@

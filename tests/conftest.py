@@ -16,6 +16,8 @@ from meshflow.pickling import pickler
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import imports_of
+from tests.durations import DurationsPlugin
+from tests.forking.plugin import ForkingPlugin
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
 
@@ -30,6 +32,9 @@ if hasattr(providers, "Constants"):
 
 # Libraries for S3 would ask the host for credentials, at an address outside of it.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+# The threads of OpenBLAS would spin after each import of NumPy or SciPy, for a third of the CPU time of that import.
+os.environ["OPENBLAS_THREAD_TIMEOUT"] = "4"
 
 # How busy the machine is may fail no test, and each run tries the same examples.
 settings.register_profile("patient", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
@@ -89,6 +94,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=list(REMEDIES),
         help="fail tests that skip for lack of it",
     )
+    parser.addoption("--short", action="store_true", help="leave out slow tests, except those of main features")
+    parser.addoption("--record-durations", action="store_true", help="rewrite tests/durations.txt")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -96,6 +103,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.timeout is None and not IS_LONG:
         config.option.timeout = HANG_S
     config.pluginmanager.register(SkipsPlugin(frozenset(config.getoption("--require"))))
+    config.pluginmanager.register(ForkingPlugin())
+    config.pluginmanager.register(DurationsPlugin(config))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -106,6 +115,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # Simulations make millions of objects, and few of them form cycles.
         gc.enable()
 
 
@@ -115,11 +125,8 @@ _SERVERS = frozenset({"mongod", "redis"})
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark as slow the simulations, the property-based tests and those with a server. Then put the files with a mesh
-    first, and those with slow tests next: workers take whole files in this order, and so they end together."""
+    """Mark as slow the simulations, the property-based tests and those with a server."""
     for item in items:
         is_generated = item.path.parent.name == "sim" or is_hypothesis_test(getattr(item, "obj", None))
         if is_generated or not _SERVERS.isdisjoint(getattr(item, "fixturenames", ())):
             item.add_marker("slow")
-    with_mesh, slow = ({item.path for item in items if item.get_closest_marker(name)} for name in ("system", "slow"))
-    items.sort(key=lambda item: 0 if item.path in with_mesh else 1 if item.path in slow else 2)

@@ -20,7 +20,7 @@ from tests.skips import STRESS
 from tests.source_tree import ROOT
 from tests.system.real_mesh import is_running
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 LOOP = "trap '' TERM; while true; do date >> alive; sleep 0.1; done"
 

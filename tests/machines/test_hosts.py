@@ -353,6 +353,7 @@ def test_a_runtime_folder_stays_while_another_host_has_a_node_in_it(host: str, h
     assert entry.exists() == (host == "another-host")
 
 
+@pytest.mark.unforked
 def test_the_password_of_a_store_is_not_among_the_arguments_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", os.path.abspath("python"))
     Path("python").write_text('#!/bin/sh\necho "$*" >arguments\necho "$MESHFLOW_STORE__URL" >url\n')

@@ -18,6 +18,7 @@ def running_mongod(folder: Path, *options: str) -> Iterator[tuple[int, subproces
     port = free_port()
     folder.mkdir(exist_ok=True)
     command = f"mongod --bind_ip 127.0.0.1 --port {port} --nounixsocket --logpath log --dbpath ."
+    options += ("--setParameter=diagnosticDataCollectionEnabled=false",)  # It costs CPU time each second.
     with subprocess.Popen([*command.split(), *options], cwd=folder) as process:
         try:
             yield port, process

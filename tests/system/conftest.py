@@ -10,6 +10,7 @@ import pytest
 
 from meshflow.client.client import Client
 from meshflow.testing.lab.hosts import Host, Lab
+from tests.forking.plugin import forking
 from tests.skips import need_lab
 from tests.system.network import ADDRESSES, hosts, three_hosts
 from tests.system.real_mesh import RealMesh, running
@@ -61,7 +62,13 @@ def make_mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MakeMe
 def shared_meshes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., RealMesh]]:
     """Gives the mesh with the nodes of these names. Each worker of pytest starts it once, when it is first needed."""
     with ExitStack() as opened:
-        yield cache(lambda *names: opened.enter_context(running(tmp_path_factory.mktemp("shared") / "mesh", *names)))
+
+        @cache
+        def start(*names: str) -> RealMesh:
+            with forking(False):
+                return opened.enter_context(running(tmp_path_factory.mktemp("shared") / "mesh", *names))
+
+        yield start
 
 
 @pytest.fixture(scope="module")

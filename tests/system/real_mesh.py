@@ -27,7 +27,6 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.runs.handle import RunHandle
 from meshflow.views.nodes import NodeReport
 from tests.patience import PATIENCE_S
-from tests.system.forked_commands import Process, start
 
 PACKAGE = Path(__file__).parents[2]
 
@@ -104,7 +103,7 @@ class RealMesh:
             **(environment or {}),
         }
         """What the programs of this host see."""
-        self._nodes: dict[str, Process] = {}
+        self._nodes: dict[str, subprocess.Popen[bytes]] = {}
         self._clients: list[Client] = []
         for each in ("home", "run", "state", "work"):
             (folder / each).mkdir(parents=True, mode=0o700)
@@ -128,7 +127,10 @@ class RealMesh:
             _let_go(self._nodes[name])
         with self.log(name).open("ab") as log:
             streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log.fileno()}
-            self._nodes[name] = start([*self.command, *command, *more], self.environment, self.work, **streams)
+            self._nodes[name] = self._start([*self.command, *command, *more], self.work, **streams)
+
+    def _start(self, command: Sequence[str], cwd: Path, **streams: int) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(command, env=self.environment, cwd=cwd, start_new_session=True, **streams)
 
     def await_ready(self, *names: str) -> None:
         """Wait until these nodes listen (no name: all)."""
@@ -206,7 +208,7 @@ class RealMesh:
         command = [*self.command, *map(os.fspath, arguments)]
         with open(os.devnull) as nothing, tempfile.TemporaryFile("a+") as out, tempfile.TemporaryFile("a+") as err:
             streams = {"stdin": nothing.fileno(), "stdout": out.fileno(), "stderr": err.fileno()}
-            process = start(command, self.environment, cwd or self.work, **streams)
+            process = self._start(command, cwd or self.work, **streams)
             try:
                 code = process.wait(timeout)
             finally:
@@ -291,7 +293,7 @@ def local_mesh(slots: int | None = None) -> LocalClient:
     return local(slots, config=config)
 
 
-def _let_go(process: Process) -> None:
+def _let_go(process: subprocess.Popen[bytes]) -> None:
     process.wait(PATIENCE_S)
     for pipe in (process.stdin, process.stdout):
         if pipe is not None:

@@ -32,8 +32,7 @@ def source_of(commit: str, folder: Path) -> Path:
 def using(mesh: RealMesh, source: Path) -> Iterator[None]:
     """The nodes and commands that this host starts meanwhile have that source."""
     before = mesh.environment
-    # With a further variable they are not forked, which would need the modules of this version.
-    mesh.environment = before | {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": "", "OLDER_RELEASE": "1"}
+    mesh.environment = before | {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""}
     try:
         yield
     finally:

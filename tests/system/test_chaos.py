@@ -54,6 +54,13 @@ def need_sandbox() -> None:
         pytest.skip(needs("namespaces", reason))
 
 
+def need_real_disks() -> None:
+    """Skip where hosts can have no file systems of their own."""
+    need_sandbox()
+    if not Path("/dev/loop-control").exists():
+        pytest.skip("this machine has no loop devices")
+
+
 @STRESS
 def test_kill_partition_full_disk_and_store_outage_lose_nothing(shell: RealMesh) -> None:
     """A short matrix: four faults, three victims."""
@@ -104,11 +111,15 @@ def test_any_host_with_a_replica_may_be_lost_in_any_way(shell: RealMesh, fault: 
     assert sorted(row["victim"] for row in rows) == ["primary", "secondary"]
 
 
-@LONG
-@pytest.mark.parametrize("store", ["embedded", pytest.param("replicated", marks=needs_program("mongod"))])
-@pytest.mark.parametrize("fault", HALF_BROKEN)
+IN_CI = (Fault.DEAF, Fault.HANGING_DISK)
+"""One fault of the network and one of the disk."""
+
+
+@needs_program("mkfs.ext4")
+@pytest.mark.parametrize("store", ["embedded", pytest.param("replicated", marks=[LONG, needs_program("mongod")])])
+@pytest.mark.parametrize("fault", [pytest.param(each, marks=STRESS if each in IN_CI else LONG) for each in HALF_BROKEN])
 def test_a_host_that_half_works_harms_nobody_else(shell: RealMesh, fault: Fault, store: str) -> None:
-    need_sandbox()
+    need_real_disks()
     done = shell.cli("chaos", "--half-broken", "--fault", fault.value, "--store", store, timeout=6 * PATIENCE_S)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -127,9 +138,7 @@ with Hosts(pathlib.Path(sys.argv[1]), [("only", (), 0)], in_sandbox=True, has_re
 
 @needs_program("mkfs.ext4")
 def test_a_frozen_disk_is_thawed_when_the_experiment_is_killed(tmp_path: Path) -> None:
-    need_sandbox()
-    if not Path("/dev/loop-control").exists():
-        pytest.skip("this machine has no loop devices")
+    need_real_disks()
     pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-c", _FREEZER, tmp_path], stdin=pipe, stdout=pipe) as experiment:
         assert experiment.stdout is not None

@@ -12,7 +12,7 @@ from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import RealMesh, eventually, finish, is_running, printed
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 FAILING = """
 from meshflow.models import Dag

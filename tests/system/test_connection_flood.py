@@ -8,7 +8,7 @@ from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 SECONDS = 180.0 if IS_LONG else 3.0
 COUNT = 300

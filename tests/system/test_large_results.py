@@ -15,7 +15,7 @@ from tests.system.real_mesh import RealMesh, eventually, finish, printed
 from tests.system.test_spool import spool_files
 from tests.system.test_store_outage import executions, locked, recorded
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 COUNT = 9
 VALUE_BYTES = 20_000_000

@@ -21,7 +21,7 @@ from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import PACKAGE, RealMesh, eventually, finish, is_running, printed
 from tests.system.releases import RELEASE_BEFORE, RELEASES, source_of, using
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 GATED = """
 import os, time

@@ -9,7 +9,7 @@ import pytest
 from meshflow.system import process_tree
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running, printed
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 FORCED = 130
 

@@ -14,7 +14,7 @@ from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed
 from tests.system.strangers import key_of, mask
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 PASSWORD = "swordfish-7f3a91"
 

@@ -98,6 +98,7 @@ def test_a_large_result_goes_straight_to_the_host_that_needs_it(pair: tuple[Real
     assert "The value is: 7 and 70000000" in done.stdout
 
 
+@pytest.mark.unforked
 def test_calls_of_a_client_are_made_on_the_other_host(pair: tuple[RealMesh, RealMesh], hosts: list[Host]) -> None:
     """The first host has no slots, and processes of the second cannot reach the client but through the mesh."""
     first, second = pair
