@@ -60,6 +60,7 @@ def test_all_names_in_real_pickles_are_recorded(tmp_path: Path, monkeypatch: pyt
     payloads = [payload for each in submissions for dag in each.dags.values() for payload in dag.payloads.values()]
     named = {name for payload in payloads for name in names_in(payload) if name.startswith("meshflow.")}
     assert {"meshflow.models.snapshot:Snapshot", "meshflow.protocol.graph:DagSpec"} <= named
+    named = {name.removesuffix(".__annotate__") for name in named}  # From Python 3.14 on, a function has this part.
     unknown = named - {form.name for form in recorded_forms()}
     refuse(f"{name} is stored; run `python -m tests.stored_forms {name}`" for name in sorted(unknown))
 
