@@ -49,8 +49,9 @@ PROGRAMS = {
     ),
 }
 
-_turns = {name: cycle((0, 1)) for name in PROGRAMS}
-"""Each program has two servers, so that two processes in a row differ in their hash seeds and addresses."""
+_turns = {name: cycle((0, 1)) for name in ("node", "command")}
+"""Each program has two servers, so that two processes in a row differ in their hash seeds and addresses. A fork server
+or store process that a test starts itself is what the test examines, and is not forked."""
 
 _is_forking = True
 
@@ -85,7 +86,7 @@ _MOUNTS = os.readlink("/proc/self/ns/mnt")
 
 def _next_server(name: str) -> int | None:
     is_in_lab = os.readlink("/proc/thread-self/ns/mnt") != _MOUNTS  # A server must not outlive its host.
-    return _server(name, next(_turns[name])) if _is_forking and not is_in_lab else None
+    return _server(name, next(_turns[name])) if name in _turns and _is_forking and not is_in_lab else None
 
 
 @cache

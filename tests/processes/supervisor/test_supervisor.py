@@ -234,7 +234,6 @@ def test_code_beyond_the_limit_is_forgotten_and_sent_again(make_bench: MakeBench
     assert [data_of(bench.run(task))["is"] for task in tasks * 3] == [2001, 2002] * 3
 
 
-@pytest.mark.unforked
 def test_a_task_process_takes_less_than_30_megabytes(make_bench: MakeBench) -> None:
     pid = pid_of(make_bench())
 

@@ -15,8 +15,6 @@ from meshflow.protocol.records import State
 from tests.processes.queueing import pids_of, tell
 from tests.processes.supervisor_bench import SupervisorBench
 
-pytestmark = pytest.mark.unforked
-
 MakeBench = Callable[..., SupervisorBench]
 
 SHORT = """
