@@ -71,14 +71,6 @@ def _own_modules_only(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _restore_path() -> Iterator[None]:
-    """A script that a test loads may set `PATH`, and the next files would miss programs."""
-    path = os.environ["PATH"]
-    yield
-    os.environ["PATH"] = path
-
-
 def _take_snapshot(script: Path | None, folders: list[str], loaded: list[ModuleType], **options: Any) -> Snapshot:
     """A workflow of a test takes only those files of this suite along that it imports, as its calls do. So does its
     retry, which loads the file of the test as a script."""

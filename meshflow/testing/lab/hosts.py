@@ -59,13 +59,17 @@ fsfreeze --unfreeze .
 """
 
 
-@cache
 def unavailable_reason() -> str:
     """The reason why hosts cannot have namespaces here; empty: they can."""
     if os.geteuid() != 0:
         return "not run as root"
     if missing := [program for program in _PROGRAMS if shutil.which(program) is None]:
         return f"there is no program {' or '.join(missing)} (packages iproute2, util-linux, mount, hostname)"
+    return _kernel_refusal()
+
+
+@cache
+def _kernel_refusal() -> str:
     try:
         links = ["ip link add name br0 type bridge", "ip link add name e0 type veth"]
         Spaces([*links, f"tc qdisc add dev e0 root tbf {GIGABIT}"]).close()
