@@ -87,7 +87,7 @@ system: $(VENV)/.test ## Run only the tests that start real processes
 	@$(PYTEST) $(PARALLEL) -m system
 
 sim: $(VENV)/.plain ## Simulate a mesh under faults, the same for the same SEED= and NODES=
-	@$(BIN)/python -m meshflow.sim --seed $(SEED) --nodes $(NODES)
+	@$(BIN)/python -m meshflow.testing.sim --seed $(SEED) --nodes $(NODES)
 
 chaos: $(VENV)/.plain ## Break a real mesh in every way, the same for the same SEED=, and check the runs (as root: all faults)
 	@$(BIN)/meshflow chaos --seed $(SEED)

@@ -18,6 +18,7 @@ from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.definitions import Definitions
 from meshflow.core.owner.owner import Owner
 from meshflow.core.standing import MemberEvent, Standing
+from meshflow.core.timers import Timers
 from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.core.upkeep.schedules import Calendar
 from meshflow.core.upkeep.upkeep import Upkeep, UpkeepPurpose
@@ -146,8 +147,7 @@ class Node:
         self._registry = NodeRegistry(self._asks, self.membership, names, pulses, settings.register_s, now)
         self._standing = Standing(self.membership, self._registry, self._runs, now)
         self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
-        self._machines: tuple[Membership | Upkeep | Inventory, ...] = (self.membership, self._upkeep, self.inventory)
-        """Each is flushed when its deadline has come."""
+        self.timers = Timers(self.membership, self._upkeep, self.inventory)
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
         self._refresh_members()
@@ -456,9 +456,8 @@ class Node:
         """Perform everything that is due, and send the collected messages. Must be called after each batch of input,
         and at `deadline`."""
         effects: list[Effect] = []
-        for machine in self._machines:
-            if now >= machine.deadline():
-                effects += self._propagate(machine.flush(now), now)
+        for machine in self.timers.due(now):
+            effects += self._propagate(machine.flush(now), now)
         effects += self._update_standing(now)
         if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)
@@ -471,7 +470,7 @@ class Node:
 
     def deadline(self) -> float:
         """When `flush` is next due without any input; `math.inf` for never."""
-        due = min(self._jobs_at, self._standing.deadline(), *[machine.deadline() for machine in self._machines])
+        due = min(self._jobs_at, self._standing.deadline(), self.timers.deadline())
         return due if self.lifetime is None or self.is_cut else min(due, self.lifetime.deadline())
 
     def _update_standing(self, now: float) -> list[Effect]:
@@ -498,12 +497,11 @@ class Node:
         while not is_over:
             while self._loopback:
                 effects += self.perform(self.handle(self.id, self._loopback.popleft(), now))
-            effects += self.perform(self._runs.flush(now))
+            flushed = self._runs.flush(now)
             published, self._runs.published = self._runs.published, []
-            effects += self.perform(
-                [each for one in published for each in self._watchers.notify(one.run, one, (), now)]
-            )
-            effects += self.perform(self._worker.flush(now))
+            for update in published:
+                flushed += self._watchers.notify(update.run, update, (), now)
+            effects += self.perform(flushed + self._worker.flush(now))
             is_over = not self._loopback
         self._jobs_at = min(self._runs.deadline(), self._worker.deadline())
         self._registry.note_runs(self._runs.has_runs, now)

@@ -84,6 +84,8 @@ class Standing:
         if now >= self._store_due_at:
             self._missed_count += 1
             self._store_due_at = now + _STORE_STEP_S if self._missed_count < _STORE_STEPS else math.inf
+        if not self._spared:
+            return []
         stands_back, count = self._registry.stands_back, self._runs.pulses.read_count
         over = [node for node, (_, last) in self._spared.items() if not stands_back or count >= last]
         for node in over:

@@ -11,6 +11,7 @@ Invariants:
 
 import math
 
+from meshflow.core.timers import CachedDeadline
 from meshflow.ids import NodeId
 
 
@@ -20,6 +21,7 @@ class Links:
     def __init__(self, pause_s: float) -> None:
         self.detours: dict[NodeId, NodeId] = {}
         """The helper for each member that this node does not reach itself."""
+        self.cached_deadline = CachedDeadline()
         self.pause_s = pause_s
         self._unanswered: dict[NodeId, bool] = {}
         """The members that owe an answer, and whether they did so at the last sweep."""
@@ -27,11 +29,14 @@ class Links:
 
     def expect(self, peer: NodeId) -> None:
         """A message of `peer` should come soon."""
+        if not self._unanswered:
+            self.cached_deadline.clear()
         self._unanswered.setdefault(peer, False)
 
     def answered(self, peer: NodeId) -> None:
         """A message about work has come from `peer` itself."""
-        self._unanswered.pop(peer, None)
+        if self._unanswered.pop(peer, None) is not None and not self._unanswered:
+            self.cached_deadline.clear()
 
     def due(self, now: float) -> list[NodeId]:
         """The members whose links must be checked now."""

@@ -132,6 +132,7 @@ class Membership:
         """All known members: `{NodeId: Member}`. This includes this node, and members that died or left recently. Must
         not be changed."""
         self.links = Links(_CHECK_ROUNDS * settings.probe_interval_s)
+        self.cached_deadline = self.links.cached_deadline
         self._heard_at = -math.inf
         """The time of the last message which shows that a member reaches this node, and takes it for alive."""
         self._has_peers = False
@@ -201,11 +202,13 @@ class Membership:
 
     def move(self, address: str, now: float) -> None:
         """Set a new address of this node. The next `update_self` spreads it."""
+        self.cached_deadline.clear()
         self._beliefs.update_self(replace(self.me, address=address), self._own_time(now))
 
     def leave(self, now: float) -> list[Effect]:
         """Inform several peers at once that this node leaves. They inform the others. From then on, this node sends
         nothing."""
+        self.cached_deadline.clear()
         self._has_left = True
         self._beliefs.update_self(replace(self.me, status=Status.LEFT), self._own_time(now))
         goodbye = Gossip(News(verdicts=(Verdict(self.me.id, self.me.incarnation, Status.LEFT),)))
@@ -214,6 +217,7 @@ class Membership:
     def loop_was_late(self, seconds: float, now: float, worked_s: float = 0.0) -> None:
         """This node could not run for `seconds`. It trusts itself less, and the silence of others during this time does
         not count. `worked_s` is its CPU time since it was last late, which may explain this."""
+        self.cached_deadline.clear()
         if self._settings.has_lifeguard and seconds >= self._settings.late_s:
             self._lost_s += seconds
             if worked_s < seconds:
@@ -231,6 +235,7 @@ class Membership:
     def disconnected(self, peer: NodeId, now: float) -> list[Effect]:
         """The connection to `peer` broke. Probe it at once, with a short time limit; a neighbour also through
         others."""
+        self.cached_deadline.clear()
         now = self._own_time(now)
         if self._has_left or peer == self.me.id or not self._beliefs.is_living(peer):
             return []
@@ -247,6 +252,7 @@ class Membership:
 
     def handle(self, sender: NodeId, message: MembershipMessage, now: float) -> list[Effect]:
         """Process a message from `sender`, which may not be a member. Like any other message, it is a sign of life."""
+        self.cached_deadline.clear()
         now = self._own_time(now)
         if self._has_left or sender == self.me.id:
             return []
@@ -302,6 +308,7 @@ class Membership:
 
     def flush(self, now: float) -> list[Effect]:
         """Perform everything that is due."""
+        self.cached_deadline.clear()
         now = self._own_time(now)
         if self._has_left:
             return []

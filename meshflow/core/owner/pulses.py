@@ -13,6 +13,7 @@ Invariants:
 
 from collections.abc import Sequence
 
+from meshflow.core.timers import CachedDeadline
 from meshflow.core.worker.recent import Recent
 from meshflow.ids import NodeId
 from meshflow.protocol.requests import Reach, RegisterNode
@@ -43,6 +44,8 @@ class Pulses:
         """That of this node."""
         self.is_wanted = False
         """Whether a question has come since the last read."""
+        self.cached_deadline = CachedDeadline()
+        """The deadline of the next read, which a question makes earlier."""
         self.read_count = 0
         self._seen: dict[NodeId, _Seen] = {}
         self._is_current = False
@@ -80,6 +83,7 @@ class Pulses:
         if node in self._ended:
             return False
         self.is_wanted = True
+        self.cached_deadline.clear()
         return not self._is_current or self._works(self._seen.get(node), self.reach, is_patient=is_member)
 
     def _works(self, seen: _Seen | None, least: int, *, is_patient: bool = False) -> bool:

@@ -49,6 +49,7 @@ class NodeRegistry:
         register_s: float,
         now: float,
     ) -> None:
+        self.cached_deadline = pulses.cached_deadline
         self._is_owner = False
         self._asks = asks
         self._membership = membership
@@ -69,12 +70,16 @@ class NodeRegistry:
 
     def note_runs(self, is_owner: bool, now: float) -> None:
         """Whether the node manages runs now. Short ones cause no pulse."""
-        if is_owner and not self._is_owner:
+        if is_owner == self._is_owner:
+            return
+        self.cached_deadline.clear()
+        if is_owner:
             self._pulse_at = max(self._pulse_at, now + _FIRST_PULSE_S)
         self._is_owner = is_owner
 
     def suspect(self, now: float) -> None:
         """A member is in doubt."""
+        self.cached_deadline.clear()
         self._pulses.reach = self._membership.reach(now)
         if self._pulses.reach is not Reach.MESH or self._is_reader():
             self._is_watching, self._watch_count = True, _WATCH_COUNT
@@ -124,6 +129,7 @@ class NodeRegistry:
 
     def leave(self, me: NodeId) -> Effect:
         """The node leaves, and is not registered any more."""
+        self.cached_deadline.clear()
         self._has_left = True
         return self._asks.ask(NodeRegistration(), ForgetNode(me))
 

@@ -36,6 +36,7 @@ class Upkeep:
         wall: WallClock,
         now: float,
     ) -> None:
+        self.cached_deadline = registry.cached_deadline
         self._membership = membership
         self._wall = wall
         self._registry = registry
@@ -44,6 +45,7 @@ class Upkeep:
 
     def flush(self, now: float) -> list[Effect]:
         """Perform everything that is due."""
+        self.cached_deadline.clear()
         me, alive, wall_at = self._membership.me, self._membership.nodes(), self._wall.at(now)
         effects = self._registry.flush(now, wall_at) + self._retention.flush(me, alive, now, wall_at)
         return effects + self._schedules.flush(me, alive, now)
@@ -55,6 +57,7 @@ class Upkeep:
     def answered(self, purpose: UpkeepPurpose, answers: Sequence[object], now: float) -> tuple[list[Effect], list[str]]:
         """The store has performed the request for `purpose`. Returns the effects that follow, and addresses of nodes to
         contact."""
+        self.cached_deadline.clear()
         wall_at = self._wall.at(now)
         match purpose:
             case NodeRegistration():

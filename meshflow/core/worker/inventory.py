@@ -15,6 +15,7 @@ Invariants:
 import math
 from collections.abc import Callable, Sequence
 
+from meshflow.core.timers import CachedDeadline
 from meshflow.ids import NodeId, RunId, is_calls
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
@@ -42,8 +43,18 @@ class Inventory:
         """The blobs that are being saved in the store, and who has requested this; None: this node itself, because it
         is leaving."""
         self._last_number = 0
-        self.is_leaving = False
+        self._is_leaving = False
+        self.cached_deadline = CachedDeadline()
+
+    @property
+    def is_leaving(self) -> bool:
         """Whether this node is about to leave."""
+        return self._is_leaving
+
+    @is_leaving.setter
+    def is_leaving(self, is_leaving: bool) -> None:
+        self.cached_deadline.clear()
+        self._is_leaving = is_leaving
 
     @property
     def is_safe(self) -> bool:
@@ -68,9 +79,11 @@ class Inventory:
 
     def note_fetched(self, run: RunId, now: float) -> None:
         """This node has a copy of a blob of that dag run."""
+        self.cached_deadline.clear()
         self._check_at[run] = now + (_CLIENT_S if is_calls(run) else self._check_s)
 
     def _drop(self, run: RunId, keys: Sequence[str]) -> list[Effect]:
+        self.cached_deadline.clear()
         created = self._created.get(run, {})
         for key in keys or list(created):
             created.pop(key, None)
@@ -97,6 +110,7 @@ class Inventory:
 
     def flush(self, now: float) -> list[Effect]:
         """Check the runs that are due. If this node is leaving, save its blobs."""
+        self.cached_deadline.clear()
         effects: list[Effect] = []
         for run in self._to_save():
             effects += self._save(None, run, tuple(self._created.pop(run)))
@@ -109,7 +123,7 @@ class Inventory:
         return effects
 
     def _to_save(self) -> list[RunId]:
-        return [run for run in self._created if not is_calls(run)] if self.is_leaving else []
+        return [run for run in self._created if not is_calls(run)] if self._is_leaving else []
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""

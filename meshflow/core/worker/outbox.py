@@ -177,6 +177,17 @@ class Outboxes:
     def __contains__(self, run: RunId) -> bool:
         return run in self._by_run
 
+    def unsent_counts(self) -> dict[NodeId, int]:
+        """For the owner of each outbox, the number of reports that were not sent yet."""
+        counts: dict[NodeId, int] = {}
+        for outbox in self._by_run.values():
+            counts[outbox.owner] = counts.get(outbox.owner, 0) + outbox.unsent_count
+        return counts
+
+    def deadline(self) -> float:
+        """The next time at which an outbox has something to send."""
+        return min(map(Outbox.deadline, self._by_run.values()), default=math.inf)
+
     def add(self, report: Report, owner: NodeId, epoch: int) -> None:
         """Add a report for the owner of its run, which manages the run in `epoch`."""
         run = report.attempt.run

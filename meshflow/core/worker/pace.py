@@ -86,4 +86,5 @@ class Pace:
 
     def jobs_in(self, seconds: float) -> int:
         """The number of jobs that a slot performs in this time; 0 before anything was measured."""
-        return int(seconds / max(self._averages_s[self._kind], _SHORTEST_S)) if self.is_measured else 0
+        average_s = self._averages_s.get(self._kind)
+        return 0 if average_s is None else int(seconds / max(average_s, _SHORTEST_S))

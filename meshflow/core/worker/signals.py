@@ -145,4 +145,4 @@ class PendingSignals:
 
     def deadline(self) -> float:
         """The next time at which `due` returns something."""
-        return min((call.due_at for call in self._open.values()), default=math.inf)
+        return min(call.due_at for call in self._open.values()) if self._open else math.inf

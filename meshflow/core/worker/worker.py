@@ -365,17 +365,23 @@ class Worker:
             effects += self._shed_jobs()
         if self.bookings.is_active:
             effects += self._book(now)
-        effects += [*self._fill(now), *self._return_surplus(now), *self._fetches]
+        slots = self._slots
+        effects += self._fill(max(0, slots), now)
+        if self._has_surplus:
+            effects += self._return_surplus(now)
+        effects += self._fetches
         self._fetches.clear()
         if not self.is_draining:
-            self._credit.grant(self._slots - len(self._held), self._prefetch(now), now)
+            self._credit.grant(slots - len(self._held), self._prefetch(now), now)
         if self._leases:
             effects += self._shorten_leases()
-        if now >= self._gathers_until:
+        if now >= self._gathers_until(slots):
             effects.extend(self._send_updates(now))
-        calls = [(self._held.get(call.attempt), call.signal) for call in self._signals.due(now)]
-        effects.extend(Send(held.owner, signal) for held, signal in calls if held is not None)
-        effects.extend(self._lookups.due(now, self._has_work_of))
+        if now >= self._signals.deadline():
+            calls = [(self._held.get(call.attempt), call.signal) for call in self._signals.due(now)]
+            effects.extend(Send(held.owner, signal) for held, signal in calls if held is not None)
+        if now >= self._lookups.deadline():
+            effects.extend(self._lookups.due(now, self._has_work_of))
         if now >= self._holding_at or self._holding_at == math.inf:
             effects.extend(self._send_holding(now))
         return effects
@@ -383,15 +389,14 @@ class Worker:
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         due = min(self._holding_at, self._credit.deadline(), self._signals.deadline())
-        due = min(due, self._recall_at, self._lookups.deadline(), self.callers.deadline())
+        due = min(due, self._lookups.deadline(), self.callers.deadline())
         if self.bookings.is_active:
             due = min(due, self.bookings.deadline(), self._plain_until if self._plain_until > -math.inf else due)
-        gathers_until = self._gathers_until
-        for outbox in self._outboxes:
-            due = min(due, max(outbox.deadline(), gathers_until))
-        if any(self._credit.unsent()):
-            due = min(due, gathers_until)
-        return min(due, self._stuck_at)
+        if self._has_surplus:
+            stale_s = self._stale_s
+            due = min(due, self._ahead_since + stale_s, self._stuck_at(stale_s))
+        send_at = -math.inf if any(self._credit.unsent()) else self._outboxes.deadline()
+        return due if due <= send_at else min(due, max(send_at, self._gathers_until(self._slots)))
 
     # --- inside ---
 
@@ -444,14 +449,13 @@ class Worker:
         """The number of jobs that may run. It is below 0 while wide tasks take back what they have lent."""
         return self.settings.slots + self._signals.lent_count - self.bookings.kept_slots
 
-    def _fill(self, now: float) -> list[Effect]:
+    def _fill(self, slots: int, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        slots = max(0, self._slots)
         if slots != self._announced_slots:
             self._announced_slots = slots
             effects.append(Resize(slots))
-        room = slots + max(self._pace.jobs_in(self.settings.ahead_s * slots), self._least_ahead(slots, now))
-        while self._held.waiting_count and self._held.started_count < room:
+        room = self._room(slots, now) if self._held.waiting_count else 0
+        while self._held.started_count < room and self._held.waiting_count:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))
             if isinstance(held.job, LeaseJob):
@@ -461,6 +465,10 @@ class Worker:
         elif self._ahead_since == math.inf:
             self._ahead_since = now
         return effects
+
+    def _room(self, slots: int, now: float) -> int:
+        """The number of jobs that the task processes may hold."""
+        return slots + max(self._pace.jobs_in(self.settings.ahead_s * slots), self._least_ahead(slots, now))
 
     def _shorten_leases(self) -> list[Effect]:
         is_crowded = len(self._held) > self._slots or self.bookings.lacks_slots
@@ -481,6 +489,11 @@ class Worker:
     def _recall(self) -> list[Effect]:
         return [Recall(started)] if (started := self._held.started()) else []
 
+    @property
+    def _has_surplus(self) -> bool:
+        """Whether a job waits for a slot, here or in a task process."""
+        return self._ahead_since < math.inf or self._held.waiting_count > 0
+
     def _return_surplus(self, now: float) -> list[Effect]:
         """Return jobs that this node cannot run soon, so that an idle node can have them. There may be too many because
         credit was withdrawn while they were sent, or because tasks take longer now. Jobs that are stuck behind long
@@ -490,10 +503,10 @@ class Worker:
             most = 2 * self._prefetch(now)
             while self._held.waiting_count > most and (last := self._held.last):
                 self._return_job(last)
-        while now >= self._stuck_at and (first := self._held.first):
+        while now >= self._stuck_at(stale_s) and (first := self._held.first):
             self._pace.raise_estimate(stale_s)  # the measured duration is wrong for the running tasks
             self._return_job(first)
-        if now < self._recall_at:
+        if now < self._ahead_since + stale_s:
             return []
         self._ahead_since = now
         if self._held.old_count(now - stale_s) <= self._slots:
@@ -506,17 +519,11 @@ class Worker:
         """The time after which a waiting job should run elsewhere. It is much longer if no other node is idle."""
         return self.settings.stale_s * (_BUSY_FACTOR if self._credit.has_backlog else 1)
 
-    @property
-    def _recall_at(self) -> float:
-        """The time at which jobs that were started in advance may have waited for too long."""
-        return self._ahead_since + self._stale_s
-
-    @property
-    def _stuck_at(self) -> float:
+    def _stuck_at(self, stale_s: float) -> float:
         """The time at which the next job has waited for too long without the end of any task. As long as tasks end, the
         queue is moving."""
         first = self._held.first
-        return math.inf if first is None else max(first.since, self._ended_at) + self._stale_s
+        return math.inf if first is None else max(first.since, self._ended_at) + stale_s
 
     def _prefetch(self, now: float) -> int:
         """The number of jobs worth holding beyond the slots. A slot with a task that already takes long may not be free
@@ -534,17 +541,15 @@ class Worker:
             return 0
         return min(slots, self.settings.max_prefetch, int(self._pace.is_brief))
 
-    @property
-    def _gathers_until(self) -> float:
+    def _gathers_until(self, slots: int) -> float:
         """The time until which reports and credit are collected. While a quarter of the jobs fetched in advance is
         left, no slot becomes idle because of the delay, and a message for each short task would cost more than the
         tasks."""
-        ahead_count = len(self._held) - self._slots
-        if not 4 * ahead_count > self._pace.prefetch(self.settings.slots) > 0:
+        ahead_count = len(self._held) - slots
+        if ahead_count <= 0 or not 4 * ahead_count > self._pace.prefetch(self.settings.slots) > 0:
             return -math.inf
-        recipients = [outbox.owner for outbox in self._outboxes]
-        are_few = sum(outbox.unsent_count for outbox in self._outboxes) < FEW_REPORTS
-        may_delay = are_few and all(owner in recipients for owner in self._credit.unsent())
+        unsent = self._outboxes.unsent_counts()
+        may_delay = sum(unsent.values()) < FEW_REPORTS and all(owner in unsent for owner in self._credit.unsent())
         return self._sent_at + (FEW_REPORTS_DELAY if may_delay else 1) * self.settings.gather_s
 
     def _send_updates(self, now: float) -> list[Effect]:

@@ -33,6 +33,7 @@ from meshflow.protocol.messages import Message
 from meshflow.testing.sim.commits import Commits, StoreFaults
 from meshflow.testing.sim.shelves import Shelf
 from meshflow.testing.sim.tasks import Tasks
+from meshflow.testing.sim.violation import Violation
 from meshflow.testing.sim.world import Lifecycle, World
 
 _TICK_SLACK_S = 0.0005
@@ -132,6 +133,8 @@ class Shell:
     def _flush(self) -> None:
         now = self._world.clock.now
         self._perform(self.core.flush(now))
+        if self._world.checks_deadlines and (outdated := self.core.timers.outdated()):
+            raise Violation(f"node {self.id} would wake up too late for {outdated}")
         if (self.core.is_cut or (self.core.is_drained and self._commits.is_idle)) and self.life.is_alive:
             self._perform(self.core.leave(now))
             self.kill() if self.core.is_cut else self._end()

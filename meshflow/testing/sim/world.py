@@ -77,6 +77,8 @@ class World:
         """The number of planned failures of each task so far."""
         self.sent: Counter[str] = Counter()
         """The number of sent messages of each kind, by the names of their classes."""
+        self.checks_deadlines = False
+        """Whether each turn of a node compares its cached deadlines with the true ones."""
         self._listeners: dict[NodeId, Listener] = {}
         self._addresses: dict[str, NodeId] = {}
         self._broken: dict[tuple[NodeId, NodeId], None] = {}
