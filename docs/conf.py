@@ -10,6 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 from docutils import nodes
+from pygments.lexers.special import TextLexer
 from sphinx import addnodes
 from sphinx.ext.napoleon import GoogleDocstring
 
@@ -21,7 +22,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc"]
 
 # The source folder is the repository, so links between pages are the same there and on the site.
 root_doc = "docs/index"
-include_patterns = ["*.md", "docs/*.md", "benchmarks/README.md"]
+include_patterns = ["*.md", "docs/*.md", "docs/internals/*.md", "benchmarks/README.md"]
 exclude_patterns = [".*", "build", "meshflow", "tests"]
 myst_heading_anchors = 4
 highlight_language = "none"
@@ -98,7 +99,8 @@ def is_ours(cls: type) -> bool:
 
 
 def add_directives(app, page: str, source: list[str]) -> None:
-    if add := {"docs/index": with_navigation, "docs/api": with_docstrings}.get(page):
+    additions = {"docs/index": with_navigation, "docs/internals/index": with_navigation, "docs/api": with_docstrings}
+    if add := additions.get(page):
         source[0] = SECTION.sub(add, source[0])
 
 
@@ -129,6 +131,7 @@ def add_front_page(app, error: Exception | None) -> None:
 
 
 def setup(app) -> None:
+    app.add_lexer("mermaid", TextLexer)  # Diagrams appear as text, so that the site loads no script from elsewhere.
     app.connect("source-read", add_directives)
     app.connect("autodoc-process-docstring", convert_docstring)
     app.connect("autodoc-process-signature", correct_return_type)

@@ -45,7 +45,7 @@ def document(name: str) -> str:
 @functools.cache
 def all_documents() -> str:
     """The text of all documents, one after the other."""
-    names = ["README.md", "ARCHITECTURE.md", "PROTOCOL.md", "CONTRIBUTING.md"]
+    names = ["README.md", "ARCHITECTURE.md", "PROTOCOL.md", "CONTRIBUTING.md", "docs/internals/chaos.md"]
     names += [path.relative_to(ROOT).as_posix() for path in sorted((ROOT / "docs").glob("*.md"))]
     return "\n".join(map(document, names))
 
@@ -223,7 +223,7 @@ LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
 
 def pages() -> list[Path]:
     """All pages of the site."""
-    return [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "benchmarks/README.md"]
+    return [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "benchmarks/README.md"]
 
 
 def anchors(page: Path) -> list[str]:
@@ -237,10 +237,19 @@ def test_the_manual_has_fewer_than_60000_words() -> None:
     assert sum(len(page.read_text().split()) for page in [ROOT / "README.md", *ROOT.glob("docs/*.md")]) < 60_000
 
 
+def test_the_architecture_has_at_most_3000_words() -> None:
+    """Counted as by `wc -w`. Details belong in docs/internals/."""
+    assert len(document("ARCHITECTURE.md").split()) <= 3000
+
+
 def test_every_page_is_in_the_navigation_once() -> None:
-    index = ROOT / "docs/index.md"
-    listed = re.findall(r"^\| \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
-    assert sorted([index, *((index.parent / each).resolve() for each in listed)]) == sorted(pages())
+    front_page = ROOT / "docs/index.md"
+    listed = [
+        (index.parent / link).resolve()
+        for index in (front_page, ROOT / "docs/internals/index.md")
+        for link in re.findall(r"^\| \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
+    ]
+    assert sorted([front_page, *listed]) == sorted(pages())
 
 
 def test_every_link_leads_to_a_file_and_a_heading() -> None:
@@ -249,7 +258,7 @@ def test_every_link_leads_to_a_file_and_a_heading() -> None:
         for file, anchor in LINK.findall(SPAN.sub("", FENCE.sub("", page.read_text()))):
             target = page.parent / file if file else page
             if not target.exists() or (anchor and anchor not in anchors(target)):
-                broken.append(f"{page.name}: {file}#{anchor}")
+                broken.append(f"{page.relative_to(ROOT)}: {file}#{anchor}")
     require(broken, "the repository")
 
 
@@ -259,7 +268,12 @@ def test_the_tests_that_pages_name_exist() -> None:
     require([name for name in named if not (ROOT / "tests" / name).is_file()], "tests/")
 
 
-def test_architecture_names_only_files_that_exist() -> None:
+def test_architecture_and_internals_name_only_files_that_exist() -> None:
     files = [path.as_posix() for folder in ("meshflow", "tests") for path in (ROOT / folder).rglob("*.py")]
-    named = set(re.findall(r"`([\w/]+\.py)`", (ROOT / "ARCHITECTURE.md").read_text()))
-    assert [name for name in named if not any(file.endswith(f"/{name}") for file in files)] == []
+    missing = [
+        f"{page.relative_to(ROOT)}: {name}"
+        for page in [ROOT / "ARCHITECTURE.md", *ROOT.glob("docs/internals/*.md")]
+        for name in re.findall(r"`([\w/]+\.py)`", page.read_text())
+        if not any(file.endswith(f"/{name}") for file in files)
+    ]
+    require(missing, "the repository")
