@@ -15,7 +15,16 @@ A message says what happened, with the values, what was expected, and what to do
 import copyreg
 import sys
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple
+
+
+class ProgramExit(NamedTuple):
+    """How an external program has ended."""
+
+    code: int
+    """The exit status, or the negative number of a signal."""
+    output: str
+    """The end of the error output; empty: it was not captured."""
 
 
 class MeshflowError(RuntimeError):
@@ -23,6 +32,10 @@ class MeshflowError(RuntimeError):
 
     hint = ""
     """The advice for the user, if the message has none. The command line and tracebacks show it below the message."""
+    is_host_fault = False
+    """Whether this host has refused or lacked something that another host may have."""
+    program_exit: ProgramExit | None = None
+    """The failed program that the error reports; None: the error has another cause."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message)

@@ -11,7 +11,7 @@ from meshflow.ids import RunId
 from meshflow.labels import label_of, without_secrets
 from meshflow.models.parameters import JsonText, Option, Parameters
 from meshflow.passwords import hide_in_code, hide_passwords, without_passwords
-from meshflow.processes.runner.runner import describe
+from meshflow.processes.runner.failures import describe
 from meshflow.protocol.requests import WriteOutput
 from meshflow.views.output import LineAssembler
 from meshflow.web.parts import parts_of

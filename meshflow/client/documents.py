@@ -15,6 +15,7 @@ from meshflow.core.run import notes
 from meshflow.ids import NodeId, RunId, flow_run_id, is_calls
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, Stop
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.resources import amounts_of
@@ -89,8 +90,8 @@ def run_document(
         name=record.name,
         workflow=record.workflow,
         state=record.state.value,
-        reason=hide_passwords(without_colors(notes.without_notes(record.reason))) or None,
-        notes=[*notes.sentences(record.reason)],
+        reason=hide_passwords(without_colors(read_outcome(record).text)) or None,
+        notes=[*notes.sentences(read_outcome(record).notes)],
         stop=None if record.stop is Stop.NONE else record.stop.value,
         stop_reason=record.stop_reason or None,
         queue=record.queue,

@@ -10,11 +10,12 @@ from meshflow.client.dag_planner import DagPlanner
 from meshflow.client.resolver import Reference, prepare
 from meshflow.client.step_judge import RUN, Mode
 from meshflow.config.config import Config
-from meshflow.core.run.notes import VERSIONS
+from meshflow.core.run.notes import WORDINGS
 from meshflow.errors import UsageError
 from meshflow.packing.submission import Submission
 from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol.graph import ONLY
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun
 from meshflow.session.runs.part import Only, Part, Steps, restricted
@@ -79,7 +80,11 @@ def plan(
         for planner in planners:
             tasks += planner.tasks()
             other_versions += planner.judge.other_versions
-    return RunPlan(submission.spec.name, tuple(tasks), (VERSIONS.sentence(other_versions),) if other_versions else ())
+    return RunPlan(
+        submission.spec.name,
+        tuple(tasks),
+        (WORDINGS[Topic.VERSIONS].sentence(other_versions),) if other_versions else (),
+    )
 
 
 def completed_part(submission: Submission, part: Part, warn: Callable[..., None] = _log.warning) -> Part:

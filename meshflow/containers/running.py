@@ -36,6 +36,7 @@ from meshflow.containers.runtimes import (
 )
 from meshflow.errors import WorkflowError
 from meshflow.interpreter.process_environment import pinned_variables
+from meshflow.system.error_analysis import KilledAtLimit
 from meshflow.system.host_resources import DEVICE_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, TimeLimitReached, running
 from meshflow.system.reaper import run_at_exit
@@ -157,6 +158,8 @@ def run_container(
                 code = code or KILLED
         if code:
             stderr.feed(f"{runtime}: the command {describe_exit(code, runtime, spec, state)}\n".encode())
+            if state.is_out_of_memory or (code == KILLED and spec.memory_bytes is not None):
+                return KilledAtLimit(code)
         return code
 
 

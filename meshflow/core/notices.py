@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from meshflow.core.reasons import Node, Reason, Run, Task, of_queue, of_run, of_tasks
-from meshflow.core.run.notes import without_notes
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcome_adapter import read_run_reason
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.structs import Struct, field
@@ -63,9 +63,9 @@ def end_notice(
     run: RunId, workflow: str, state: str, reason: str, arguments: Mapping[str, object] | None = None
 ) -> Notice:
     """The notice that a run has ended."""
-    reason, redacted = hide_passwords(without_notes(reason)), _redact(arguments or {})
-    text = _format_line(f"{workflow} {state}", redacted, reason.partition("\n")[0])
-    return Notice(text, run, workflow, state, reason, arguments=redacted)
+    outcome, redacted = read_run_reason(State(state), reason), _redact(arguments or {})
+    text = _format_line(f"{workflow} {state}", redacted, hide_passwords(outcome.summary))
+    return Notice(text, run, workflow, state, hide_passwords(outcome.text), arguments=redacted)
 
 
 def _redact(value: Any) -> Any:

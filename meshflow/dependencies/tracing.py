@@ -20,13 +20,13 @@ from functools import cache, lru_cache, wraps
 from pathlib import PurePath
 from typing import IO, Any
 
-from meshflow.core.run import notes
 from meshflow.dependencies import commands, states, strace_log
 from meshflow.dependencies.named_files import is_file, read_text
 from meshflow.dependencies.paths import CodeVersion, dependency_name, is_of_system, with_parents
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
+from meshflow.protocol.outcomes import Note, Topic
 
 _LAUNCHER = "meshflow-trace"
 _DELEGATING = ("docker", "podman", "apptainer", "singularity", "srun", "sbatch", "qsub", "bsub", "ssh", "systemd-run")
@@ -151,13 +151,14 @@ class Trace:
         if any(path.startswith(here) and dependency_name(path) and is_file(path) for path in found.relative):
             events.append(Dependency(Kind.CWD, os.getcwd()))
 
-    def report(self) -> str:
+    def report(self) -> list[Note]:
         """After `finish`: the notes for the user. They name a few undeclared files; the log of the task has more."""
         if len(self._undeclared) > _NOTED_FILES:
             more = " ..." if len(self._undeclared) > _LOGGED_FILES else ""
             print(f"undeclared files: {shlex.join(self._undeclared[:_LOGGED_FILES])}{more}", file=sys.stderr)
         gaps = dict.fromkeys(each.name for each in self._recording.events if each.kind is Kind.UNKNOWN)
-        return "".join([*map(notes.UNDECLARED.note, self._undeclared[:_NOTED_FILES]), *map(notes.UNTRACED.note, gaps)])
+        undeclared = [Note(Topic.UNDECLARED, path) for path in self._undeclared[:_NOTED_FILES]]
+        return undeclared + [Note(Topic.UNTRACED, gap) for gap in gaps]
 
     def _dependencies(self, found: strace_log.Accesses) -> Iterator[Dependency]:
         recording = self._recording

@@ -1,10 +1,17 @@
 """The notes (`core/run/notes.py`) that the task in this process has for its user, however it ends."""
 
-pending: dict[str, None] = {}
+from meshflow.protocol.outcomes import Note, Topic
+
+pending: dict[tuple[Topic, str], Note] = {}
 
 
-def take() -> str:
-    """The text to add to the reason of the task."""
-    text = "".join(pending)
+def add(note: Note) -> None:
+    """Add a note, unless the task has said the same already."""
+    pending.setdefault((note.topic, note.step or note.detail), note)
+
+
+def take() -> tuple[Note, ...]:
+    """Remove the notes, and return them for the outcome of the task."""
+    notes = tuple(pending.values())
     pending.clear()
-    return text
+    return notes

@@ -62,6 +62,8 @@ from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.member import NO_STORE, STARVED
 from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
@@ -80,6 +82,7 @@ from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.store.value_files import ValueFiles
+from meshflow.system.error_analysis import relayed_failure
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.process_tree import SIGNAL_SPREAD_S
 from meshflow.values.blobs import Blobs, MissingInputs
@@ -442,13 +445,14 @@ class NodeLoop:
     def _kill(self, effect: Kill) -> None:
         if effect.attempt in self._fetching:
             del self._fetching[effect.attempt]
-            self._fail(effect.attempt, effect.reason)
+            self._fail(effect.attempt, effect.reason, Cause.KILLED)
         else:
-            self._supervisor.kill(effect.attempt, effect.reason, effect.grace_s)
+            self._supervisor.kill(effect.attempt, Outcome(Cause.KILLED, effect.reason), effect.grace_s)
 
-    def _fail(self, attempt: Attempt, reason: str) -> None:
+    def _fail(self, attempt: Attempt, reason: str, cause: Cause = Cause.VALUE_UNAVAILABLE) -> None:
         now = time.time()
-        self.finished(Finished(attempt, State.FAILED, Value(), None, reason, now, now))
+        failed = Finished(attempt, State.FAILED, Value(), None, "", now, now)
+        self.finished(with_outcome(failed, relayed_failure(cause, reason)))
 
     def reported(self, report: Report) -> None:
         """Pass a report about attempts to the core."""

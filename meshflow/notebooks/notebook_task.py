@@ -11,9 +11,8 @@ from typing import Any, BinaryIO, Unpack
 
 from meshflow.config.texts import read_text
 from meshflow.containers.runtimes import is_path, reads_variable
-from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
-from meshflow.errors import MeshflowError, UsageError, WorkflowError
+from meshflow.errors import MeshflowError, ProgramExit, UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.ids import short_digest
 from meshflow.models import task_notes
@@ -23,9 +22,11 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.notebooks.excerpt import excerpt
+from meshflow.notebooks.kernel_session import CANNOT_RUN
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
@@ -187,7 +188,7 @@ class NotebookTask(Step):
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
         if self._submitted_code and self._code_digest() not in ("", self._submitted_code):
-            task_notes.pending[notes.OTHER_NOTEBOOK.note(self._notebook)] = None
+            task_notes.add(Note(Topic.OTHER_NOTEBOOK, self._notebook))
         with self._staged(data, files, report=output) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
@@ -220,7 +221,11 @@ class NotebookTask(Step):
         else:
             code = session.run_in_container(self._image, self._runtime, stdout, stderr, stop)
         if code:
-            raise StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)), session.error())
+            cell_error = session.error()
+            failure = StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)), cell_error)
+            failure.program_exit = ProgramExit(code, cell_error or stderr.text)
+            failure.is_host_fault = code == CANNOT_RUN
+            raise failure
         return self._load_results(session.values)
 
     def _values(self, variables: Variables) -> dict[str, object]:

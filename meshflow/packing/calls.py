@@ -32,10 +32,13 @@ from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.pickling.buffers import BorrowedValue, MovingFile
 from meshflow.pickling.error_copies import USER_ERRORS, pickle_error, unpickle_error
 from meshflow.pickling.pickler import ValueRefused
+from meshflow.protocol.outcome_adapter import call_error, read_call_outcome
+from meshflow.protocol.outcomes import Cause, Outcome, OutcomeFacts
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.sources import importer, notebook
 from meshflow.sources.program import ProgramContext, load_context
 from meshflow.sources.state import call_settings, module_values, settings
+from meshflow.system.error_analysis import classify_error, foreign_text, program_of
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
 
@@ -44,7 +47,7 @@ _HOST = socket.gethostname()
 _ANY_BYTES = "latin-1"
 """An encoding that can decode any bytes."""
 _Error = list[bytes | str]
-"""A pickled error, its message, and its traceback."""
+"""A pickled error, its message, and its traceback (`outcome_adapter.call_error`)."""
 Result = bytes | MemoryFile | BorrowedValue | _Error
 """The pickled result of a call, or its error."""
 Data = bytes | MemoryFile | BorrowedValue
@@ -59,8 +62,6 @@ MAX_RESULT_BYTES = 1024 * 1024
 limited."""
 _PACKED = buffers.pack(values=(b"",))[0][:1]
 """The first byte of packed values. No pickle begins with it."""
-UNLOADABLE, MISSES_PACKAGE = "the function cannot be loaded: ", "a package is missing: "
-"""The beginnings of the messages of errors that come from the packages of a node."""
 
 FORK_S = 40e-6
 """No process can be started in less time, so after a shorter task or call there is no need to look for new processes:
@@ -268,10 +269,11 @@ def load_results(results: Iterable[Any], *, is_own: bool = True) -> Iterator[tup
             raise TypeError(f"{type(result).__name__} instead of bytes")
 
 
-def handed_back(result: object, *, may_repeat: bool) -> str:
-    """The error in a result, if another node may succeed with the call; otherwise empty."""
-    marks = (UNLOADABLE, MISSES_PACKAGE) if may_repeat else UNLOADABLE
-    return result[1] if type(result) is list and result[1].startswith(marks) else ""
+def failure_outcome(result: object, error: BaseException) -> Outcome:
+    """The outcome of a call for whose `result` `load_results` has given this error."""
+    if type(result) is list:
+        return read_call_outcome(*result)
+    return Outcome(Cause.VALUE_UNAVAILABLE, _summary(error))  # The returned value cannot be unpickled here.
 
 
 class Callee:
@@ -298,7 +300,7 @@ class Callee:
         except Terminated:
             raise
         except BaseException as exc:  # Also SystemExit, as in `_call`.
-            self.function, self._problem = None, _dump_error(exc, UNLOADABLE * misfit.cannot_load(exc))
+            self.function, self._problem = None, _dump_error(exc, Cause.UNLOADABLE if misfit.cannot_load(exc) else None)
         self._streams = [*random_streams.code_streams]
 
     def _prepare_process(self) -> None:
@@ -428,13 +430,13 @@ def _call(
     except BaseException as exc:  # Also SystemExit: a call does not end its process.
         from meshflow.system.process_tree import await_sigterm_after  # Callers need none.
 
-        await_sigterm_after(_summary(exc))
-        return _dump_error(exc, MISSES_PACKAGE * misfit.misses_package(exc))
+        await_sigterm_after(foreign_text(exc))
+        return _dump_error(exc, Cause.MISSING_PACKAGE if misfit.misses_package(exc) else None)
 
 
-def _dump_error(exc: BaseException, mark: str = "") -> _Error:
-    """The exception if it can be pickled and created again, its message after the `mark`, and its traceback, beginning
-    with the user's code."""
+def _dump_error(exc: BaseException, cause: Cause | None = None) -> _Error:
+    """The exception if it can be pickled and created again, its message, and its traceback, beginning with the user's
+    code. Without a `cause`, the exception determines the cause."""
     place = misfit.place()
     if place:
         with suppress(*USER_ERRORS):  # The error may be a frozen dataclass.
@@ -443,11 +445,12 @@ def _dump_error(exc: BaseException, mark: str = "") -> _Error:
     trace = exc.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         trace = trace.tb_next
-    error: _Error = [
+    error = call_error(
         pickle_error(exc),
-        _escape_surrogates(mark + _summary(exc)),
+        OutcomeFacts(cause or (Cause.COMMAND_FAILED if program_of(exc) else Cause.RAISED), classify_error(exc)),
+        _escape_surrogates(_summary(exc)),
         _escape_surrogates(where + _format_traceback(exc, trace)),
-    ]
+    )
     traceback.clear_frames(trace)  # Their variables may be open files.
     return error
 

@@ -27,6 +27,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import AskFit, FitAnswer
@@ -215,11 +216,11 @@ class Finished(Struct, tag=40):
     needs: str = ""
     """A line for each of the rows, with what its functions say that it needs; empty: there are no such functions."""
     is_out_of_memory: bool = False
-    """Whether it has failed for lack of memory. `usage` has its peak."""
+    """`Cause.OUT_OF_MEMORY`, for version 0.3.0. `usage` has the peak."""
     kept: tuple[TaskEnded, ...] = ()
     """The ends of the instances whose receipts hold, each with the number of its row as its `task`."""
     is_unloadable: bool = False
-    """Whether it has failed because this node lacks its packages or its environment, so that another may run it."""
+    """`Cause.UNLOADABLE`, for version 0.3.0."""
     length: int = 0
     """That of the list that it has returned, for pools; 0: unknown."""
     error: bytes = b""
@@ -227,6 +228,8 @@ class Finished(Struct, tag=40):
     links: Links | None = None
     temporary: Temporary | None = None
     inputs: RowInputs | None = None
+    facts: OutcomeFacts | None = None
+    """With `reason`, the outcome. Use `read_outcome` and `with_outcome` of `outcome_adapter.py`."""
 
 
 class Completed(Struct, tag=49):

@@ -9,6 +9,7 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 from enum import Enum
 
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.outcomes import Note, OutcomeFacts
 from meshflow.protocol.structs import Struct, field, untag
 
 
@@ -193,9 +194,6 @@ class TaskStarted(Struct, tag=61):
     node: NodeId
 
 
-CACHED = "cached"
-"""The beginning of the reason of a task that did not run, because its result was kept."""
-
 Links = dict[str, tuple[tuple[int, ...], ...]]
 """For some mapped parents of a mapped task: for each of its rows, the numbers of their instances that it waits for."""
 
@@ -249,7 +247,7 @@ class TaskEnded(Struct, tag=62):
     """With `rows`: a line for each, with what its functions say that it needs. With `retry`: the attempt has run out of
     memory, or a guest has cut it (LOST), and the next one needs this. Empty: nothing changes."""
     is_interrupted: bool = False
-    """With `retry`: whether it counts towards the `resumes` of its task, and not as a loss."""
+    """`Cause.INTERRUPTED` with `retry`, for version 0.3.0."""
     is_excused: bool = False
     """With `retry`: the task is not to blame, so this counts neither among its retries nor among its losses."""
     error: bytes = b""
@@ -259,6 +257,8 @@ class TaskEnded(Struct, tag=62):
     temporary: Temporary | None = None
     inputs: RowInputs | None = None
     """With `rows`. None: only their labels are known."""
+    facts: OutcomeFacts | None = None
+    """With `reason`, the outcome. Use `read_outcome` and `with_outcome` of `outcome_adapter.py`."""
 
 
 class PackStarted(Struct, tag=74):
@@ -301,6 +301,7 @@ class StopAsked(Struct, tag=63):
     """The final state of the run: stopped, aborted, failed or cancelled."""
     reason: str
     by: str = ""
+    facts: OutcomeFacts | None = None
 
 
 class DagStarted(Struct, tag=64):
@@ -336,6 +337,7 @@ class DagEnded(Struct, tag=65):
     reason: str = ""
     total: int = 0
     done: int = 0
+    facts: OutcomeFacts | None = None
 
 
 class RunEnded(Struct, tag=66):
@@ -343,6 +345,7 @@ class RunEnded(Struct, tag=66):
 
     state: State
     reason: str = ""
+    facts: OutcomeFacts | None = None
 
 
 class Noted(Struct, tag=67):
@@ -350,6 +353,8 @@ class Noted(Struct, tag=67):
 
     text: str
     task: int | None = None
+    note: Note | None = None
+    """The same as data, if the warning has a topic (`outcome_adapter.read_note`)."""
 
 
 SingleEntry = (

@@ -15,12 +15,6 @@ from meshflow.protocol.structs import Struct
 PYTHON_PACKAGE = "Python"
 """The name under which the minor version of the interpreter is among the versions of packages."""
 
-ABOUT_PACKAGES = "packages: "
-"""The beginning of the notes about fits in the log of a run."""
-
-ABOUT_HOSTS = "hosts: "
-"""The same for the notes about nodes that fail tasks."""
-
 _MAX_NAMED = 4
 
 

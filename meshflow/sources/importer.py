@@ -16,10 +16,10 @@ Invariants:
 import errno
 import linecache
 import os
-import re
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib.abc import MetaPathFinder
@@ -41,6 +41,7 @@ from meshflow.sources.import_guard import importing_script, inspecting
 from meshflow.sources.shadowing import pop_shadowed_modules
 from meshflow.sources.snapshot import MOVED, Snapshot, unpack_files
 from meshflow.sources.state import module_values
+from meshflow.system.error_analysis import error_chain, foreign_text
 from meshflow.system.node_paths import source_name
 from meshflow.system.platforms import posix
 
@@ -50,14 +51,6 @@ if TYPE_CHECKING:
 
 _MAIN = "__main__"
 
-_PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "WorkflowImportError")
-"""Errors that can be the result of a missing package."""
-_RELATIVE = re.compile(r"'([^'/][^']*)'(?: \(.*\))?$")
-_NO_FILE = "FileNotFoundError"
-_MISSING = re.compile(r"No module named '(\w+)")
-_DEBUGGER_ENDS = ("BdbQuit", "SystemExit")
-"""How `breakpoint()` ends without input, before and since Python 3.14."""
-_DEBUGGER_FRAME = re.compile(r'/[bp]db\.py", line')
 
 _UNUSED_S = 30 * 86400.0
 """Folders that no process has used for this time are removed."""
@@ -230,31 +223,40 @@ def _are_same_files(one: Origin, other: Origin) -> bool:
     return one == other or one._replace(changes=b"") == other._replace(changes=b"")
 
 
-def failure_hint(reason: str) -> str:
-    """A possible cause, on this node, for a task that has failed with this reason; empty if none is known. The reason
-    begins with the type of an error."""
-    if reason.startswith(_DEBUGGER_ENDS) and _DEBUGGER_FRAME.search(reason):
+def failure_hint(exc: BaseException) -> str:
+    """A possible cause, on this node, for a task that has raised this exception; empty if none is known."""
+    if _is_from_debugger(exc):
         return (
             "a node has no terminal for a debugger; use `meshflow debug RUN TASK`, or `meshflow run --debug WORKFLOW`"
         )
     if active is None:
         return ""
-    origin = active.origin
-    if reason.startswith(_NO_FILE):
-        for path in origin.left_out:
-            if not path.endswith("/") and "/".join(path.rsplit("/", 2)[1:]) in reason:
-                return f"{path} was too large to be taken along with the run; copy it to this node"
-        relative = _RELATIVE.search(reason.partition("\n")[0])
-        if relative and any(os.path.exists(os.path.join(root, relative[1])) for root in origin.roots):
-            name = repr(relative[1])
-            return f"{name} is beside the script, where tasks do not start: use Path(__file__).parent / {name}"
-        return ""
-    if not reason.startswith(_PACKAGE_ERRORS):
-        return ""
-    for path in origin.left_out:
-        if f"{os.path.basename(path)}: cannot open shared object" in reason and not path.endswith("/"):
+    if isinstance(exc, FileNotFoundError):
+        return _missing_file_hint(exc, active.origin)
+    causes = error_chain(exc) if isinstance(exc, ImportError | WorkflowImportError) else []
+    for path in active.origin.left_out:
+        loader_error = f"{os.path.basename(path)}: cannot open shared object"
+        if not path.endswith("/") and any(loader_error in foreign_text(each) for each in causes):
             return f"{path} is too large, or too far from its module, to be taken along; install it on the nodes"
-    return _missing_module_hint(missing[1], origin) if (missing := _MISSING.search(reason)) else ""
+    missing = [each.name for each in causes if isinstance(each, ModuleNotFoundError) and isinstance(each.name, str)]
+    return _missing_module_hint(missing[0].partition(".")[0], active.origin) if missing else ""
+
+
+def _is_from_debugger(exc: BaseException) -> bool:
+    """Without input, `breakpoint()` raises BdbQuit, and since Python 3.14 SystemExit."""
+    modules = (frame.f_globals.get("__name__") for frame, _ in traceback.walk_tb(exc.__traceback__))
+    return type(exc).__name__ in ("BdbQuit", "SystemExit") and any(each in ("bdb", "pdb") for each in modules)
+
+
+def _missing_file_hint(exc: FileNotFoundError, origin: Origin) -> str:
+    for path in origin.left_out:
+        # Some libraries, such as NumPy and h5py, name the file only in their message.
+        if not path.endswith("/") and "/".join(path.rsplit("/", 2)[1:]) in foreign_text(exc):
+            return f"{path} was too large to be taken along with the run; copy it to this node"
+    name = exc.filename if isinstance(exc.filename, str) else ""
+    if name and not os.path.isabs(name) and any(os.path.exists(os.path.join(root, name)) for root in origin.roots):
+        return f"{name!r} is beside the script, where tasks do not start: use Path(__file__).parent / {name!r}"
+    return ""
 
 
 def _missing_module_hint(name: str, origin: Origin) -> str:

@@ -177,8 +177,8 @@ def await_own_sigterm() -> None:
 
 
 def await_sigterm_after(error: str) -> None:
-    """The same, if this text of an error tells of such a child."""
-    if re.search(_TERMINATED, error.partition("\n")[0]):
+    """The same, if this `foreign_text` of an error tells of such a child."""
+    if re.search(_TERMINATED, error):
         await_own_sigterm()
 
 

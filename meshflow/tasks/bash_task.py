@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from signal import Signals, strsignal
 from typing import IO, TypeAlias, Unpack
 
-from meshflow.errors import WorkflowError
+from meshflow.errors import ProgramExit, WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.models.action import Action
@@ -153,11 +153,15 @@ class BashTask(BaseTask):
             stderr = _output(files, params.capture_stderr, self._callback_stderr, arguments)
             code = self._execute(params, stdout, stderr, arguments)
             # Before `callback_end`, which may do anything with the files.
-            failure = self._failure(code, params.ok_codes, stderr.file)
+            failure = self._failure(code, params.ok_codes)
+            tail = "" if failure is None or stderr.file is None else last_lines(stderr.file)
             if self._callback_end is not None:
                 self._callback_end(code, stdout.file, stderr.file, *arguments)
         if failure is not None:
-            raise WorkflowError(failure)
+            shows_tail = tail and params.ok_codes is not None
+            error = WorkflowError(f"{failure}; its last lines on stderr:\n{tail}" if shows_tail else failure)
+            error.program_exit = ProgramExit(code, tail)
+            raise error
         return Action(data)
 
     def _command_reach(self) -> Reach | None:
@@ -204,7 +208,7 @@ class BashTask(BaseTask):
             # A signal object from a test has no descriptor, and requests no stop.
             return group.wait(StopSignal(stop_fileno) if isinstance(stop_fileno, int) else None)
 
-    def _failure(self, code: int, ok_codes: Collection[int] | None, stderr: IO[bytes] | None) -> str | None:
+    def _failure(self, code: int, ok_codes: Collection[int] | None) -> str | None:
         """Why the task fails, or None if the exit code is a success."""
         if ok_codes is None:
             is_watched = self._callback_end is not None or self._callback_process is not None
@@ -216,9 +220,7 @@ class BashTask(BaseTask):
             return None
         cause = f" ({strsignal(-code)})" if code < 0 else ""
         ending = f"ended with exit code {code}{cause}, which is not in ok_codes {ok_codes!r}"
-        failure = f"the command of task {self.name!r} {ending}"
-        tail = "" if stderr is None else last_lines(stderr)
-        return f"{failure}; its last lines on stderr:\n{tail}" if tail else failure
+        return f"the command of task {self.name!r} {ending}"
 
 
 def _output(

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Unpack
 
 from meshflow.core.caller.call_batches import Repeats
-from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError
 from meshflow.models import task_notes
@@ -25,6 +24,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.limits import limit_of
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -77,7 +77,7 @@ class CallsTask(BaseTask):
         repeats = Repeats(self.retries, delay_s, self.backoff) if self._repeats_errors else None
         results, has_errors = flat_results(self._function, self._calls, repeats)
         if has_errors:
-            task_notes.pending[notes.FAILED_CALLS.note("errors")] = None
+            task_notes.add(Note(Topic.FAILED_CALLS, "errors"))
         if has_errors and self.cache:
             observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
         return Action.of(results)

@@ -11,7 +11,6 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Self, TypeAlias, Unpack
 
-from meshflow.core.run import notes
 from meshflow.errors import UsageError
 from meshflow.models import job_needs, task_notes
 from meshflow.models.action import Action
@@ -20,6 +19,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.passwords import HIDDEN, is_secret_name
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
 from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
@@ -244,16 +244,16 @@ class CommandStep(Step, ABC):
                     f"${shortest}, because groups repeat their {name}; to get it once, make it a key of group()"
                 )
             if count < len(value) and (is_longer or (count == 1 and name in rows.row)):
-                task_notes.pending[notes.REPEATED.note(f"${name} of task {step!r}")] = None
+                task_notes.add(Note(Topic.REPEATED, f"${name} of task {step!r}"))
 
     def _note_doubts(self, command: _Template, values: Mapping[str, Any]) -> None:
         for name, quote in command.places:
             for value in elements_of(values.get(name, ())):
                 detail = f"${name} of task {self.name.partition('[')[0]!r}"
                 if is_missing(value):
-                    task_notes.pending[notes.MISSING_VALUE.note(detail)] = None
+                    task_notes.add(Note(Topic.MISSING_VALUE, detail))
                 elif not quote and isinstance(value, str) and _OPTIONS.match(value):
-                    task_notes.pending[notes.ONE_ARGUMENT.note(detail)] = None
+                    task_notes.add(Note(Topic.ONE_ARGUMENT, detail))
 
     @property
     def _amounts(self) -> dict[str, int]:

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from types import CodeType
 from typing import Any, Unpack
 
-from meshflow.core.run.notes import TWICE
 from meshflow.errors import UsageError
 from meshflow.labels import label_of
 from meshflow.models.action import Action
@@ -17,6 +16,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle, Wiring, current_wiring
+from meshflow.protocol.outcomes import Topic
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.options import TaskOptions
@@ -52,7 +52,7 @@ class SheetReader(BuiltinStep):
             raise UsageError(f"{files[0]} has no rows below its headings; if there may be none, write allow_empty=True")
         counts = Counter(tuple(row.items()) for row in rows)
         for row in [row for row, count in counts.items() if count > 1][:1]:
-            remarks.tell(TWICE, self.name, f"{files[0]}: {label_of(dict(row))}")
+            remarks.tell(Topic.TWICE, self.name, f"{files[0]}: {label_of(dict(row))}")
         data[RETURNED] = (rows,)
         return Action(data)
 

@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from meshflow.core.run.notes import OVERRIDDEN
 from meshflow.errors import StopTask, UsageError
 from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.tasks.file_names import FileName, FileNames, anchored
 from meshflow.tasks.foresight import Late, foreseen
 from meshflow.tasks.mapping import Mappable
@@ -303,7 +303,7 @@ def _note_override(task: str, name: str, value: object, argument: object) -> Non
     from meshflow.tasks.table_operations import means  # Few steps need it.
 
     if not all(means(str(each), argument) for each in (value if type(value) is list else [value])):
-        task_notes.pending[OVERRIDDEN.note(f"${name} of task {task.partition('[')[0]!r}")] = None
+        task_notes.add(Note(Topic.OVERRIDDEN, f"${name} of task {task.partition('[')[0]!r}"))
 
 
 def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[TaskData]:

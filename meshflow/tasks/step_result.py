@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from signal import strsignal
 
-from meshflow.errors import WorkflowError
+from meshflow.errors import ProgramExit, WorkflowError
 from meshflow.passwords import hide_passwords
 
 _REPORTED_LINES = 10
@@ -36,6 +36,8 @@ class StepFailed(WorkflowError):
         self.task = task
         self.result = result
         self._why = why
+        if command:
+            self.program_exit = ProgramExit(result.code, last)
 
     @property
     def code(self) -> int:

@@ -8,9 +8,12 @@ from collections.abc import Callable
 from functools import partial
 
 from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Refused
 from meshflow.protocol.structs import replace
+from meshflow.system.error_analysis import relayed_failure
 from meshflow.values.large_values import LargeValues
 
 _INLINE_BYTES = 4 * 1024 * 1024
@@ -55,7 +58,8 @@ def save_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: 
         else:
             rows[place] = value
         if not left and refusal:
-            then(replace(report, state=State.FAILED, value=Value(), reason=refusal))
+            failed = replace(report, state=State.FAILED, value=Value())
+            then(with_outcome(failed, relayed_failure(Cause.VALUE_UNAVAILABLE, refusal)))
         elif not left:
             then(replace(report, rows=tuple(rows)))
 

@@ -17,6 +17,8 @@ from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Completed, Finished, Output, Report, Returned
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import Struct, replace
 
@@ -139,7 +141,8 @@ def _stub_of(report: Report) -> Report:
     match report:
         case Finished():
             reason = "its result was on the disk of its node, and cannot be read back"
-            return replace(report, state=State.FAILED, value=Value(), limit=None, reason=reason)
+            failed = replace(report, state=State.FAILED, value=Value(), limit=None)
+            return with_outcome(failed, Outcome(Cause.VALUE_UNAVAILABLE, reason))
         case Completed():  # No node has these attempts any more, so they run again.
             return replace(report, tasks=(), values=(), started_at=(), ended_at=())
         case Output():

@@ -22,9 +22,8 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
-from meshflow.core.run.failures import LEFT_OUT
 from meshflow.core.run.needs import first_needs, of_rows
-from meshflow.core.run.notes import REPEATED_DAGS, merged, without_notes
+from meshflow.core.run.notes import merged
 from meshflow.core.run.outcome import with_note
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.retries import retry_wait_s
@@ -33,8 +32,9 @@ from meshflow.labels import without_colors
 from meshflow.moved import former_names
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, WorkflowSpec, instance_name
+from meshflow.protocol.outcome_adapter import read_note, read_outcome
+from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
-    CACHED,
     Batch,
     Claimed,
     DagEnded,
@@ -56,7 +56,6 @@ from meshflow.protocol.records import (
     Usage,
     ValuesLost,
 )
-from meshflow.protocol.software import ABOUT_HOSTS, ABOUT_PACKAGES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
@@ -99,6 +98,7 @@ class TaskView(Struct, frozen=False, gc=False):
     node: str = ""
     """The name of the node with that attempt."""
     reason: str = ""
+    outcome: Outcome = PLAIN
     started_at: float | None = None
     """The wall clock time at the start of that attempt; None: it has not started."""
     ended_at: float | None = None
@@ -151,6 +151,7 @@ class DagView(Struct, frozen=False):
     queue: str = ""
     state: State = State.QUEUED
     reason: str = ""
+    outcome: Outcome = PLAIN
     owner: str = ""
     """The name of the node that manages it; empty before the first claim."""
     created_at: float = 0.0
@@ -168,7 +169,7 @@ class DagView(Struct, frozen=False):
     returned: dict[str, list[int]] = field(default_factory=dict)
     """`{task: the numbers in the log of its attempts that were returned unstarted}`."""
     keep_going: bool = False
-    notes: str = ""
+    notes: tuple[Note, ...] = ()
     """Those of its tasks so far (`core/run/notes.py`)."""
     misfits: list[str] = field(default_factory=list)
     """What its owners have noted about the packages of nodes."""
@@ -194,7 +195,7 @@ class DagView(Struct, frozen=False):
         """Whether it has completed, and `--only` has left nothing out."""
         is_partial = self.spec is not None and self.spec.is_partial
         return self.state is State.COMPLETED and not (
-            is_partial and any(LEFT_OUT in each.reason for each in self.tasks)
+            is_partial and any(each.outcome.cause is Cause.LEFT_OUT for each in self.tasks)
         )
 
     def is_mapped(self, task: int) -> bool:
@@ -248,6 +249,7 @@ class RunView:
         self.queue = ""
         self.state = State.QUEUED
         self.reason = ""
+        self.outcome = PLAIN
         self.owner = ""
         self.created_at: float | None = None
         self.started_at: float | None = None
@@ -314,9 +316,9 @@ class RunView:
         return Counts(sum(dag.counts.total for dag in dags), sum(dag.counts.done for dag in dags))
 
     @property
-    def notes(self) -> str:
+    def notes(self) -> tuple[Note, ...]:
         """Those of all tasks so far (`core/run/notes.py`)."""
-        return merged("", "".join(dag.notes for dag in self.dags.values()))
+        return merged((), [note for dag in self.dags.values() for note in dag.notes])
 
     @property
     def task_count(self) -> int:
@@ -344,7 +346,7 @@ class RunView:
         if not self.awaits_end(name):
             return []
         entry, dag = self._ended_dags[name], self.dags[name]
-        return self._end_dag(dag, RunEnded(entry.state, entry.reason), self.ended_at or dag.created_at)
+        return self._end_dag(dag, RunEnded(entry.state, entry.reason, entry.facts), self.ended_at or dag.created_at)
 
     def apply(self, batch: Batch) -> list[JobEvent]:
         """Apply the next batch of the workflow run's log, or of the log of a dag run that was already named there."""
@@ -384,20 +386,23 @@ class RunView:
             case DagStarted(name=name, dag=dag):
                 view = DagView(dag_run_id(self.run, name), name, dag, self._dag_queues.get(dag, ""), created_at=at)
                 view.keep_going = self._keep_going
-                view.notes = REPEATED_DAGS.note(repr(dag)) if entry.may_repeat else ""
+                view.notes = (Note(Topic.REPEATED_DAGS, repr(dag)),) if entry.may_repeat else ()
                 self.dags[name] = view
                 return [] if self.started_at is None else [_of_dag(JobQueuedEvent, view, at, self.run)]
             case DagEnded(name=name):
                 self._ended_dags[name] = entry
                 return []
-            case RunEnded(state=state, reason=reason):
-                self.state, self.reason, self.ended_at = state, _sanitize(reason), at
+            case RunEnded(state=state):
+                self.outcome = _sanitize(read_outcome(entry))
+                self.state, self.reason, self.ended_at = state, self.outcome.text, at
                 event = self._of_run(_END_EVENTS[state], at, self.owner)
                 return [replace(event, reason=self.reason, duration=_elapsed(self.started_at, at))]
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
-            case StopAsked(stop=stop, reason=reason):
-                self.stopping = self.stopping if stop is Stop.NONE else Stopping(_sanitize(reason), at)
+            case StopAsked(stop=stop):
+                self.stopping = (
+                    self.stopping if stop is Stop.NONE else Stopping(_sanitize(read_outcome(entry)).text, at)
+                )
                 return []
             case DagRefused() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
                 return []
@@ -429,7 +434,7 @@ class RunView:
             case RunEnded():
                 return self._end_dag(dag, entry, at)
             case Noted(text=text, task=index):
-                dag.misfits += [text.partition(": ")[2]] if text.startswith((ABOUT_PACKAGES, ABOUT_HOSTS)) else []
+                dag.misfits += [note.detail] if (note := read_note(entry)) else []
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]
@@ -465,11 +470,13 @@ class RunView:
         dag.returned.setdefault(task.name, []).append(number)
 
     def _reopen(self, dag: DagView, task: TaskView, entry: ValuesLost, at: float) -> JobEvent:
-        if task.ended_at is not None and not task.reason.startswith(CACHED) and not task.is_reused:
+        if task.ended_at is not None and task.outcome.cause is not Cause.CACHED and not task.is_reused:
             took = _elapsed(task.started_at, task.ended_at)
             event = self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took)
             self.failed_attempts.append(replace(event, instances=len(task.instances or ())))
-        elif task.reason.startswith(CACHED) and (entry.is_remade or entry.changed is not None):  # That was no attempt.
+        elif task.outcome.cause is Cause.CACHED and (
+            entry.is_remade or entry.changed is not None
+        ):  # That was no attempt.
             dag.returned.setdefault(task.name, []).append(task.log_attempt)
             task.returns, task.attempt = task.returns + 1, task.attempt - 1
         if task.state.is_final:
@@ -501,7 +508,8 @@ class RunView:
         return event
 
     def _end_dag(self, dag: DagView, entry: RunEnded, at: float) -> list[JobEvent]:
-        dag.state, dag.reason, dag.ended_at = entry.state, _sanitize(entry.reason), at
+        dag.outcome = _sanitize(read_outcome(entry))
+        dag.state, dag.reason, dag.ended_at = entry.state, dag.outcome.text, at
         event = _of_dag(_END_EVENTS[entry.state], dag, at, self.run)
         return [replace(event, reason=dag.reason, duration=_elapsed(dag.started_at, at))]
 
@@ -547,8 +555,12 @@ class RunView:
         )
 
 
-def _sanitize(reason: str) -> str:
-    return reason and hide_passwords(without_colors(without_notes(reason)))
+def _sanitize(outcome: Outcome) -> Outcome:
+    return (
+        outcome
+        if outcome is PLAIN
+        else replace(outcome, details="").with_summary(hide_passwords(without_colors(outcome.text)))
+    )
 
 
 def _is_failed_attempt(entry: TaskEnded) -> bool:
@@ -569,7 +581,7 @@ def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
         task.state, task.attempt, task.node = state, attempt - task.returns, node
         task.started_at = at
         if task.ended_at is not None or task.reason or task.usage:
-            task.ended_at, task.reason, task.usage = None, "", None
+            task.ended_at, task.reason, task.usage, task.outcome = None, "", None, PLAIN
 
 
 def _goes_on(dag: DagView, entry: TaskEnded) -> bool:
@@ -586,11 +598,12 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         dag.counts.end(entry, is_mapped=is_mapped)
     task.attempt, task.node = entry.attempt - task.returns if entry.attempt else task.attempt, entry.node or task.node
     task.started_at = entry.started_at or task.started_at
-    if entry.reason.startswith(LEFT_OUT):  # Its job has only looked at its row.
+    task.outcome = _sanitize(read_outcome(entry))
+    if task.outcome.cause is Cause.LEFT_OUT:  # Its job has only looked at its row.
         task.attempt, task.node, task.started_at = 0, "", None
     task.ended_at = entry.ended_at or at
-    task.reason, task.usage = _sanitize(entry.reason), entry.usage
-    dag.notes = merged(dag.notes, entry.reason)
+    task.reason, task.usage = task.outcome.text, entry.usage
+    dag.notes = merged(dag.notes, task.outcome.notes)
     task.state = State.QUEUED if entry.retry else entry.state
     if is_mapped and entry.state is State.COMPLETED and entry.rows is None and task.instances is None:
         task.state, task.reason = State.STOPPED, "no instance was started, because its run was ending"

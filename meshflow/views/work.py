@@ -4,13 +4,13 @@ import re
 from typing import NamedTuple
 
 from meshflow.protocol.graph import Tasks, TaskSpec
-from meshflow.protocol.records import CACHED, State
+from meshflow.protocol.records import State
 from meshflow.views.run import RunView
 
 
 def is_kept(reason: str) -> bool:
     """Whether a task that has completed with this reason has used an earlier result."""
-    return reason.startswith(CACHED)
+    return reason.startswith("cached")
 
 
 def without_repeated_error(reason: str) -> str:

@@ -244,7 +244,8 @@ class Connection:
         if found["type"] == "directory":
             raise MissingFile(
                 f"{key!r} on volume {self._volume.name!r} is a directory, not a file; write {key + '/'!r} for all "
-                "files below it"
+                "files below it",
+                is_host_fault=False,
             )
         return found
 

@@ -4,7 +4,11 @@ from meshflow.errors import WorkflowError
 
 
 class MissingFile(WorkflowError):
-    """A required file does not exist."""
+    """A required file does not exist. `is_host_fault` is false if the file would be missing on every host."""
+
+    def __init__(self, message: str = "", *, is_host_fault: bool = True) -> None:
+        super().__init__(message)
+        self.is_host_fault = is_host_fault
 
 
 class FileChanged(WorkflowError):
@@ -14,6 +18,10 @@ class FileChanged(WorkflowError):
 class DiskFull(WorkflowError):
     """The disk with the working folders of steps is full."""
 
+    is_host_fault = True
+
 
 class VolumeFailed(WorkflowError):
     """A volume cannot be reached, or refuses a request."""
+
+    is_host_fault = True

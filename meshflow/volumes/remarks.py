@@ -2,8 +2,9 @@
 
 import logging
 
-from meshflow.core.run.notes import Topic
+from meshflow.core.run.notes import WORDINGS
 from meshflow.models import task_notes
+from meshflow.protocol.outcomes import Note, Topic
 
 _log = logging.getLogger(__name__)
 
@@ -11,6 +12,5 @@ _log = logging.getLogger(__name__)
 def tell(topic: Topic, task: str, detail: str) -> None:
     """Say this of a task. Its run says it for one task of each step."""
     step = task.partition("[")[0]
-    _log.warning("%s", topic.sentence([f"{task} ({detail})"]))
-    if not any(note.startswith(topic.note(f"{step} (")) for note in task_notes.pending):  # A split has many rows.
-        task_notes.pending[topic.note(f"{step} ({detail})")] = None
+    _log.warning("%s", WORDINGS[topic].sentence([f"{task} ({detail})"]))
+    task_notes.add(Note(topic, f"{step} ({detail})", step))

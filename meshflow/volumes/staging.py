@@ -22,12 +22,12 @@ from pathlib import Path
 from stat import S_ISLNK, S_ISREG, S_IXUSR
 from typing import BinaryIO, NamedTuple, Protocol
 
-from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.outcomes import Topic
 from meshflow.system.file_times import is_whole, unsettled_s
 from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, stale_files
 from meshflow.volumes.checksums import FileState
@@ -217,13 +217,13 @@ class Staging:
         if produced and self.storage.has_replaced:
             stale_files.warn_of_old_versions(self.storage)
         changed = [path for path in self._inputs if not self._is_input(path) and os.path.lexists(path)]
-        self._tell_lost(notes.CHANGED_INPUTS, changed)
+        self._tell_lost(Topic.CHANGED_INPUTS, changed)
 
     def _tell_dropped(self) -> None:
         paths = [f"{self._working_folder.path}/{name}" for name in self._working_folder.removed]
-        self._tell_lost(notes.DROPPED, [path for path in paths if path not in self._inputs])
+        self._tell_lost(Topic.DROPPED, [path for path in paths if path not in self._inputs])
 
-    def _tell_lost(self, topic: notes.Topic, paths: Sequence[str]) -> None:
+    def _tell_lost(self, topic: Topic, paths: Sequence[str]) -> None:
         """Invariant 7, for these files of the working folder."""
         top = f"{self._working_folder.path}/{self._inner}"
         keys = [path.removeprefix(top) if path.startswith(top) else os.path.relpath(path, top) for path in paths]
@@ -418,7 +418,8 @@ class Staging:
         if not found and earlier.is_unwritten(wanted):
             raise MissingFile(
                 f"task {self._task!r} was not started: its input {wanted!r} is an optional output that was not "
-                "written; read it by its label, as in inputs=['$label'], or with a *"
+                "written; read it by its label, as in inputs=['$label'], or with a *",
+                is_host_fault=False,
             )
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
             return []
@@ -528,7 +529,9 @@ class Staging:
             return []
         if not is_tree(key):
             is_folder = "; it is a directory, which is declared with a slash at the end" if path.is_dir() else ""
-            raise MissingFile(f"task {self._task!r} has not written its output {key!r}{is_folder or hint}")
+            raise MissingFile(
+                f"task {self._task!r} has not written its output {key!r}{is_folder or hint}", is_host_fault=False
+            )
         files: list[str] = []
         for each in sorted(path.rglob("*")):
             name = each.relative_to(folder).as_posix()
@@ -538,7 +541,9 @@ class Staging:
                 what = "to a folder" if each.is_dir() else "that leads to no file"
                 _log.warning("%r is left out of the output %r, as it is a link %s", name, key, what)
         if not files and key not in self._optional:
-            raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}{hint}")
+            raise MissingFile(
+                f"task {self._task!r} has not written any file below its output {key!r}{hint}", is_host_fault=False
+            )
         return files
 
     def _new_files(self, folder: str) -> list[str]:
@@ -624,7 +629,7 @@ class Staging:
                     "or give the step copy_inputs=False and resolve the links to its inputs"
                 )
         if pointing:
-            remarks.tell(notes.LOST_PATHS, self._task, format_keys(pointing, 3))
+            remarks.tell(Topic.LOST_PATHS, self._task, format_keys(pointing, 3))
 
     def _input_path(self, folder: str, key: str) -> str:
         path = f"{folder}/{key}"

@@ -6,8 +6,8 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
-from meshflow.core.run import notes
 from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.outcomes import Topic
 from meshflow.volumes import remarks
 from meshflow.volumes.connection import version_key
 from meshflow.volumes.keys import format_keys, is_tree
@@ -42,7 +42,7 @@ def warn_of_unwritten(storage: Storage, task: str, outputs: Mapping[str, Collect
     unwritten = [key for key, files in outputs.items() if not files]
     with suppress(VolumeFailed):
         if left := [key for key in unwritten if (storage.keys_below(key) if is_tree(key) else storage.exists(key))]:
-            remarks.tell(notes.UNWRITTEN, task, format_keys(left, 3))
+            remarks.tell(Topic.UNWRITTEN, task, format_keys(left, 3))
 
 
 def warn_of_old_versions(storage: Storage) -> None:
@@ -52,7 +52,7 @@ def warn_of_old_versions(storage: Storage) -> None:
     _next_look_at[storage.folder] = time.monotonic() + _LOOK_S
     with suppress(VolumeFailed):
         if (size := sum(each.size for each in storage.old_versions())) >= _MANY_OLD_BYTES:
-            remarks.tell(notes.OLD_VERSIONS, f"{storage.folder}/{version_key('')}", f"{size / 1e9:.1f} GB")
+            remarks.tell(Topic.OLD_VERSIONS, f"{storage.folder}/{version_key('')}", f"{size / 1e9:.1f} GB")
 
 
 def warn_of_input(task: str, tree: str, stale: Collection[str]) -> None:

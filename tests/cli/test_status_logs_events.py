@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.ids import RunId, dag_run_id
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import (
     Claimed,
     DagStarted,
@@ -377,7 +377,7 @@ def test_status_of_run_shows_start_time_and_duration(run: Run) -> None:
 
 def test_status_of_a_completed_run_has_its_notes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "note:" not in run("status", "simple").stdout
-    monkeypatch.setattr(RunView, "notes", FAILED_CALLS.note("errors"))
+    monkeypatch.setattr(RunView, "notes", (Note(Topic.FAILED_CALLS, "errors"),))
     assert "\nnote: some calls have raised errors; " in run("status", "simple").stdout
 
 

@@ -42,6 +42,7 @@ from meshflow.web.server import application
 from tests.cli.conftest import Run, as_terminal, document
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import OWNER, RECORD, RUN, WORKFLOW, batch, printed
+from tests.core.builders import ending
 
 FIT = TaskSpec("fit", "task", "d", retries=1, retry_delay_s=600.0, splits=())
 SPEC = DagSpec("main_dag", True, "dag", (FIT, TaskSpec("I/I0", "big $(memory)", "d")), (Edge(0, 1),))
@@ -69,7 +70,7 @@ def store(mesh: FakeMesh, *logs: list[Entry], output: tuple[WriteOutput, ...] = 
     for number, entries in enumerate(logs, 1):
         name, fold = f"main_dag:{number}", DagRun(SPEC)
         log = [each for entry in entries for each in (entry, *fold.apply(entry).ended)]
-        state, reason = fold.outcome() if fold.is_done else (State.RUNNING, "")
+        state, reason = ending(fold) if fold.is_done else (State.RUNNING, "")
         dag = replace(record, run=dag_run_id(RUN, name), parent=RUN)
         counts = {"total": fold.counts.total, "done": fold.counts.done}
         last = [RunEnded(state, reason)] * fold.is_done

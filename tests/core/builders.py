@@ -11,6 +11,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
 from meshflow.protocol.records import RunRecord, State, TaskEnded, TaskStarted, Value
 
 WF = RunId("5f" * 12)
@@ -84,3 +85,14 @@ def ended(index: int, state: State = State.COMPLETED, **fields: Any) -> TaskEnde
 def finished(of: Attempt, state: State = State.COMPLETED, **fields: Any) -> Finished:
     """The report of a node that an attempt ended."""
     return replace(Finished(of, state, Value(b"result"), None, "", 1001.0, 1003.0), **fields)
+
+
+def typed(entry: Any) -> Any:
+    """The entry with the facts that the adapter infers from its text. A comparison with an entry that an owner has
+    written also shows that the owner and the adapter agree."""
+    return with_outcome(entry, read_outcome(entry))
+
+
+def ending(fold: Any) -> tuple[State, str]:
+    """The state and the reason with which a run would end now."""
+    return fold.final_entry().state, fold.final_entry().reason

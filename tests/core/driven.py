@@ -19,7 +19,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.messages import Cancel, Owned, Report, Reports, Stopping
 from meshflow.protocol.records import Batch, Entry, RunRecord, State, TaskEnded, Value
 from meshflow.protocol.requests import Append, Request
-from tests.core.builders import ANN, BOB, ME, RUN, dag, dag_record, definition, ended, member
+from tests.core.builders import ANN, BOB, ME, RUN, dag, dag_record, definition, ended, member, typed
 
 WALL = 2000.0
 """The wall clock in these tests."""
@@ -139,7 +139,7 @@ def recorded(index: int, state: State = State.COMPLETED, **fields: Any) -> TaskE
 def lost(index: int, number: int, why: str, node: str = "ann's") -> TaskEnded:
     """The entry for an attempt that was lost."""
     reason = f"attempt {number} on node {node} was lost: {why}"
-    return TaskEnded(index, number, State.LOST, reason=reason, node=node, retry=True)
+    return typed(TaskEnded(index, number, State.LOST, reason=reason, node=node, retry=True))
 
 
 def requeued(name: str, number: int, why: str, node: NodeId = ANN) -> Emit:

@@ -10,7 +10,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.messages import Finished, Message, Returned
 from meshflow.protocol.records import RunEnded, State, Stop, TaskEnded, TasksQueued, Value, ValuesLost
-from tests.core.builders import ANN, BOB, ME, RUN, attempt, dag, finished, member
+from tests.core.builders import ANN, BOB, ME, RUN, attempt, dag, finished, member, typed
 from tests.core.driven import DrivenDag
 
 
@@ -56,7 +56,7 @@ def test_lost_input_is_recomputed_before_its_consumer_reruns() -> None:
     run.hand_out(1, to=BOB)
     run.report(Returned(attempt(1), lacks=("k",)), by=BOB)
     returned = TaskEnded(1, 1, State.QUEUED, retry=True)
-    assert run.write().entries == [returned, ValuesLost((0,)), TasksQueued((0,))]
+    assert run.write().entries == [typed(returned), ValuesLost((0,)), TasksQueued((0,))]
     assert run.queued() == [0]
     run.hand_out(0, to=BOB)
     run.report(made("again", 0, 2, BOB), by=BOB, first=2)
@@ -74,7 +74,9 @@ def test_missing_input_that_cannot_be_recomputed_fails_task_after_max_losses() -
         run.hand_out(1)
         run.report(Returned(attempt(1, number), lacks=("stored",)), first=1 + number)
     assert run.fold.states[1] is State.FAILED
-    assert run.fold.reason == "task 'b' failed: its input 'stored' cannot be read: no node has it, nor has the store"
+    assert (
+        run.fold.outcome.text == "task 'b' failed: its input 'stored' cannot be read: no node has it, nor has the store"
+    )
 
 
 @pytest.mark.usefixtures("without_chains")
@@ -83,7 +85,8 @@ def test_value_lost_max_losses_times_fails_its_consumer() -> None:
     run.hand_out(1)
     run.report(Returned(attempt(1), lacks=("k",)), first=2)
     assert (
-        run.fold.reason == "task 'b' failed: the result of task 'a' was lost with its node; this has happened 1 times"
+        run.fold.outcome.text
+        == "task 'b' failed: the result of task 'a' was lost with its node; this has happened 1 times"
     )
 
 
@@ -122,7 +125,7 @@ def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
     assert reported(run.write().released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
     assert run.fold.ended is None
     run.owner.blobs.note_saved(ANN, ("k",))
-    assert run.write().entries == [RunEnded(State.FAILED, "task 'b' failed: no")]
+    assert run.write().entries == [typed(RunEnded(State.FAILED, "task 'b' failed: no"))]
 
 
 @pytest.mark.usefixtures("without_chains")

@@ -9,6 +9,7 @@ from meshflow.core.worker.signals import PendingSignals
 from meshflow.ids import dag_run_id
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import SignalAnswer
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import DagEnded, DagStarted, State, Value
 from meshflow.protocol.requests import GetBlob
 from tests.core.builders import ANN, RUN, WF
@@ -38,7 +39,7 @@ class Run:
             self.log += entries
             self.answer: SignalAnswer = released[-1].message
             names.append(self.answer.result["dag_name"])
-        self.notes = [*sentences(driven.fold.outcome()[1])]
+        self.notes = [*sentences(read_outcome(driven.fold.final_entry()).notes)]
         return names
 
 

@@ -28,7 +28,23 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import SetFields, UpdateRun, WriteOutput
 from meshflow.version import BUILD
-from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, dag_record, ended, finished, member, started, task
+from tests.core.builders import (
+    ANN,
+    BOB,
+    ME,
+    RUN,
+    WF,
+    attempt,
+    dag,
+    dag_record,
+    ended,
+    ending,
+    finished,
+    member,
+    started,
+    task,
+    typed,
+)
 from tests.core.driven import WALL, DrivenDag, asked, cancelled, lost, recorded, requeued, takeover
 
 STRANGER = NodeId("stranger")
@@ -119,8 +135,8 @@ def test_result_and_its_consequences_are_logged_before_acknowledgement() -> None
     written = driven.write()
     assert written.entries == [
         recorded(0, limit=("b", "x"), reason="fine"),
-        TaskEnded(2, 0, State.SKIPPED, reason="no parent selected it"),
-        TaskEnded(3, 0, State.SKIPPED, reason="no parent selected it"),
+        typed(TaskEnded(2, 0, State.SKIPPED, reason="no parent selected it")),
+        typed(TaskEnded(3, 0, State.SKIPPED, reason="no parent selected it")),
         TasksQueued((1,)),
         Noted("limit names 'x', which is no successor of the task; it is ignored", 0),
     ]
@@ -159,7 +175,7 @@ def test_job_returned_unstarted_is_requeued_as_new_attempt() -> None:
     driven.begin()
     driven.hand_out(0)
     driven.report(Returned(attempt(0)))
-    assert driven.write().entries == [TaskEnded(0, 1, State.QUEUED, retry=True), TasksQueued((0,))]
+    assert driven.write().entries == [typed(TaskEnded(0, 1, State.QUEUED, retry=True)), TasksQueued((0,))]
     assert driven.queued() == [0]
     assert driven.hand_out(0, to=BOB) == [attempt(0, 2)]
 
@@ -240,7 +256,7 @@ def test_failed_task_is_requeued_after_retry_delay_with_backoff() -> None:
         assert driven.queued() == [0]
     driven.hand_out(0)
     driven.report(finished(attempt(0, 3), State.FAILED, reason="broken"), first=3)
-    assert driven.fold.outcome() == (State.FAILED, "task 'a' failed: broken")
+    assert ending(driven.fold) == (State.FAILED, "task 'a' failed: broken")
 
 
 def test_retry_delay_expiring_after_task_ended_is_ignored() -> None:
@@ -326,7 +342,7 @@ def test_task_fails_after_max_losses() -> None:
     driven.hand_out(0)
     driven.owner.node_gone(ANN)
     reason = "task 'a' failed: attempt 2 on node ann's was lost: its node is gone; this has happened 2 times"
-    assert driven.fold.outcome() == (State.FAILED, reason)
+    assert ending(driven.fold) == (State.FAILED, reason)
 
 
 def test_lost_attempt_of_at_most_once_task_fails_it() -> None:
@@ -336,7 +352,7 @@ def test_lost_attempt_of_at_most_once_task_fails_it() -> None:
     effects = driven.owner.node_gone(ANN)
     reason = "attempt 1 on node ann's was lost: its node is gone; it may run at most once"
     assert effects == [Emit(JobRequeued(RUN, "a", 1, ANN, reason)), Send(BOB, Stopping(RUN))]
-    assert driven.fold.outcome() == (State.FAILED, f"task 'a' failed: {reason}")
+    assert ending(driven.fold) == (State.FAILED, f"task 'a' failed: {reason}")
 
 
 def test_job_waiting_for_log_write_is_never_considered_lost() -> None:
@@ -560,11 +576,11 @@ def test_stop_ends_queued_tasks_and_notifies_nodes_of_running_ones() -> None:
     driven.owner._push((1, 2))
     assert driven.owner.ask_stop(Stop.STOP, "enough") == [Send(ANN, Stopping(RUN))]
     assert driven.dispatcher.waiting == {}
-    stopped = [TaskEnded(each, 0, State.STOPPED, reason="not started: enough") for each in (1, 2)]
+    stopped = [typed(TaskEnded(each, 0, State.STOPPED, reason="not started: enough")) for each in (1, 2)]
     assert driven.write().entries == [StopAsked(Stop.STOP, State.STOPPED, "enough"), *stopped]
     assert driven.owner.ask_stop(Stop.STOP, "really") == []
     driven.report(finished(attempt(0)))
-    assert driven.write().entries[-1] == RunEnded(State.STOPPED, "enough")
+    assert driven.write().entries[-1] == typed(RunEnded(State.STOPPED, "enough"))
     assert driven.owner.ask_stop(Stop.CANCEL, "too late") == []
 
 
@@ -576,7 +592,7 @@ def test_cancel_ends_running_tasks_even_after_stop() -> None:
     assert driven.owner.ask_stop(Stop.STOP, "enough") == []
     driven.report(finished(attempt(0), State.FAILED, reason="killed"), finished(attempt(1)))
     assert driven.fold.states == [State.CANCELLED, State.COMPLETED]
-    assert driven.write().entries[-1] == RunEnded(State.CANCELLED, "at once")
+    assert driven.write().entries[-1] == typed(RunEnded(State.CANCELLED, "at once"))
 
 
 def test_a_run_that_was_stopped_before_it_began_hands_nothing_out() -> None:
@@ -593,8 +609,8 @@ def test_job_returned_unstarted_during_cancel_is_not_requeued() -> None:
     driven.write()
     driven.report(Returned(attempt(0)))
     assert driven.write().entries == [
-        TaskEnded(0, 1, State.CANCELLED, retry=True),
-        TaskEnded(0, 0, State.CANCELLED, reason="not started: at once"),
+        typed(TaskEnded(0, 1, State.CANCELLED, retry=True)),
+        typed(TaskEnded(0, 0, State.CANCELLED, reason="not started: at once")),
     ]
 
 
@@ -632,7 +648,7 @@ def test_a_failure_while_the_run_stops_is_not_tried_again_and_fails_the_run() ->
     driven.owner.ask_stop(Stop.STOP, "enough")
     driven.report(finished(attempt(0), State.FAILED, reason="broken"))
     assert driven.fold.states[0] is State.FAILED
-    assert driven.fold.outcome() == (State.FAILED, "task 'a' failed: broken")
+    assert ending(driven.fold) == (State.FAILED, "task 'a' failed: broken")
 
 
 def test_task_failure_sends_stop_to_nodes_running_its_siblings() -> None:
@@ -720,7 +736,7 @@ def test_aborted_task_is_not_retried() -> None:
     driven = DrivenDag(dag("a", "", task("a", retries=5)))
     driven.hand_out(0)
     driven.report(finished(attempt(0), State.ABORTED, reason="no images"))
-    assert driven.fold.outcome() == (State.ABORTED, "task 'a' aborted: no images")
+    assert ending(driven.fold) == (State.ABORTED, "task 'a' aborted: no images")
 
 
 def test_the_record_does_not_become_final_if_the_log_refuses_the_end() -> None:

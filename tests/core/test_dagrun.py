@@ -22,7 +22,7 @@ from meshflow.protocol.records import (
     TasksQueued,
     Value,
 )
-from tests.core.builders import ANN, BOB, dag, ended, started, task
+from tests.core.builders import ANN, BOB, dag, ended, ending, started, task, typed
 
 STOP = StopAsked(Stop.STOP, State.STOPPED, "enough")
 CANCEL = StopAsked(Stop.CANCEL, State.CANCELLED, "at once")
@@ -36,7 +36,7 @@ def fold(spec: DagSpec, *entries: Entry) -> DagRun:
 
 
 def skipped(*tasks: int) -> tuple[TaskEnded, ...]:
-    return tuple(TaskEnded(each, 0, State.SKIPPED, reason="no parent selected it") for each in tasks)
+    return tuple(typed(TaskEnded(each, 0, State.SKIPPED, reason="no parent selected it")) for each in tasks)
 
 
 # --- what may run (2.5) ---
@@ -49,7 +49,7 @@ def test_tasks_without_parents_are_ready_at_once_in_definition_order() -> None:
 def test_an_empty_dag_is_done_at_once() -> None:
     run = fold(dag(""))
     assert run.is_done
-    assert run.outcome() == (State.COMPLETED, "")
+    assert ending(run) == (State.COMPLETED, "")
 
 
 def test_a_task_is_ready_when_its_last_parent_is_done_and_not_before() -> None:
@@ -124,7 +124,7 @@ def test_a_task_is_skipped_if_all_its_parents_were() -> None:
     run = fold(dag("a b c join", "a>b a>c b>join c>join"))
     assert run.apply(ended(0, limit=())) == Step(ended=skipped(1, 2, 3))
     assert run.is_done
-    assert run.outcome() == (State.COMPLETED, "")
+    assert ending(run) == (State.COMPLETED, "")
 
 
 def test_a_task_with_force_run_runs_whatever_its_parents_chose() -> None:
@@ -155,14 +155,14 @@ def test_force_run_does_not_override_a_stop() -> None:
 def test_a_run_whose_tasks_all_returned_has_completed() -> None:
     run = fold(dag("a b", "a>b"), ended(0), ended(1))
     assert run.is_done
-    assert run.outcome() == (State.COMPLETED, "")
+    assert ending(run) == (State.COMPLETED, "")
 
 
 def test_a_task_that_stopped_itself_has_its_successors_skipped_and_the_run_completes() -> None:
     run = fold(dag("a b", "a>b"))
     assert run.apply(ended(0, State.STOPPED, limit=())) == Step(ended=skipped(1))
     assert run.states == [State.STOPPED, State.SKIPPED]
-    assert run.outcome() == (State.COMPLETED, "")
+    assert ending(run) == (State.COMPLETED, "")
 
 
 def test_a_task_that_stopped_itself_without_skipping_lets_its_successors_run() -> None:
@@ -174,19 +174,19 @@ def test_failed_or_aborted_task_ends_run_after_running_tasks_finish(state: State
     run = fold(dag("a b c d", "a>c b>d"), started(1))
     step = run.apply(ended(0, state, reason="division by zero\nTraceback ..."))
     reason = f"task 'a' {state.value}: division by zero"
-    stopped = tuple(TaskEnded(each, 0, State.STOPPED, reason=f"not started: {reason}") for each in (2, 3))
+    stopped = tuple(typed(TaskEnded(each, 0, State.STOPPED, reason=f"not started: {reason}")) for each in (2, 3))
     assert step == Step(ended=stopped)
-    assert run.outcome() == (state, reason + "\nTraceback ...")
+    assert ending(run) == (state, reason + "\nTraceback ...")
     assert (run.done_count, run.total_count) == (3, 4)
     assert run.apply(ended(1)) == Step()
     assert run.is_done
-    assert run.outcome() == (state, reason + "\nTraceback ...")
+    assert ending(run) == (state, reason + "\nTraceback ...")
 
 
 def test_of_two_failures_the_first_is_the_reason() -> None:
     run = fold(dag("a b"), started(0), started(1), ended(0, State.FAILED, reason="one"))
     run.apply(ended(1, State.FAILED, reason="two"))
-    assert run.outcome() == (State.FAILED, "task 'a' failed: one")
+    assert ending(run) == (State.FAILED, "task 'a' failed: one")
 
 
 @pytest.mark.parametrize("first", [STOP, CANCEL])
@@ -195,7 +195,7 @@ def test_a_task_that_fails_while_the_run_stops_fails_the_run(first: StopAsked) -
     assert run.apply(ended(0, State.FAILED, reason="broken")) == Step()
     run.apply(ended(1, State.CANCELLED))
     assert run.is_done
-    assert run.outcome() == (State.FAILED, "task 'a' failed: broken")
+    assert ending(run) == (State.FAILED, "task 'a' failed: broken")
 
 
 def test_the_end_of_a_task_is_recorded_once() -> None:
@@ -245,7 +245,7 @@ def test_an_attempt_that_ends_without_a_start_in_the_log_counts() -> None:
 def test_no_further_attempt_begins_once_the_run_stops(asked: StopAsked, state: State) -> None:
     run = fold(dag("a b"), started(0), started(1), asked)
     step = run.apply(ended(0, State.LOST, retry=True))
-    assert step == Step(ended=(TaskEnded(0, 0, state, reason=f"not started: {asked.reason}"),))
+    assert step == Step(ended=(typed(TaskEnded(0, 0, state, reason=f"not started: {asked.reason}")),))
     assert run.states == [state, State.RUNNING]
 
 
@@ -255,26 +255,28 @@ def test_no_further_attempt_begins_once_the_run_stops(asked: StopAsked, state: S
 def test_stop_ends_unstarted_tasks_and_waits_for_running_ones() -> None:
     run = fold(dag("a b c", "a>c"), TasksQueued((0, 1)), started(0))
     step = run.apply(STOP)
-    assert step == Step(ended=tuple(TaskEnded(each, 0, State.STOPPED, reason="not started: enough") for each in (1, 2)))
+    assert step == Step(
+        ended=tuple(typed(TaskEnded(each, 0, State.STOPPED, reason="not started: enough")) for each in (1, 2))
+    )
     assert run.ready() == ()
     assert not run.is_open(0)
     run.apply(ended(0))
     assert run.is_done
-    assert run.outcome() == (State.STOPPED, "enough")
+    assert ending(run) == (State.STOPPED, "enough")
 
 
 def test_cancel_overrides_stop_but_not_vice_versa() -> None:
     run = fold(dag("a"), started(0), STOP)
     assert run.apply(CANCEL) == Step()
-    assert (run.stop, run.outcome()) == (Stop.CANCEL, (State.CANCELLED, "at once"))
+    assert (run.stop, ending(run)) == (Stop.CANCEL, (State.CANCELLED, "at once"))
     assert run.apply(STOP) == Step()
-    assert (run.stop, run.outcome()) == (Stop.CANCEL, (State.CANCELLED, "at once"))
+    assert (run.stop, ending(run)) == (Stop.CANCEL, (State.CANCELLED, "at once"))
 
 
 def test_a_cancel_of_a_run_that_has_failed_leaves_it_failed() -> None:
     run = fold(dag("a b"), started(1), ended(0, State.FAILED, reason="broken"), CANCEL)
     assert run.stop is Stop.CANCEL
-    assert run.outcome() == (State.FAILED, "task 'a' failed: broken")
+    assert ending(run) == (State.FAILED, "task 'a' failed: broken")
 
 
 def test_a_task_is_open_from_its_last_parents_end_to_its_own() -> None:
@@ -330,7 +332,7 @@ def test_only_tasks_with_edges_to_them_have_parents() -> None:
 def test_run_ended_entry_sets_outcome() -> None:
     run = fold(dag("a"), ended(0), RunEnded(State.COMPLETED, "well"))
     assert run.ended is State.COMPLETED
-    assert run.outcome() == (State.COMPLETED, "well")
+    assert ending(run) == (State.COMPLETED, "well")
 
 
 @pytest.mark.parametrize(

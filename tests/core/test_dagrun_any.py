@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import Entry, State, Stop, StopAsked, TaskEnded, Value
-from tests.core.builders import ended, started
+from tests.core.builders import ended, ending, started
 
 STOPS = [StopAsked(Stop.STOP, State.STOPPED, "enough"), StopAsked(Stop.CANCEL, State.CANCELLED, "at once")]
 
@@ -102,7 +102,7 @@ class Live:
 
 
 def state_of(run: DagRun) -> tuple[object, ...]:
-    return (run.states, run.attempts, run.failures, run.losses, run.started_on, run.ends, run.stop, run.outcome())
+    return (run.states, run.attempts, run.failures, run.losses, run.started_on, run.ends, run.stop, ending(run))
 
 
 @given(dags(), st.randoms(use_true_random=False))

@@ -9,7 +9,7 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.lineage import values_to_save
 from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.records import State, TaskEnded, Value
-from tests.core.builders import dag, ended, started, task
+from tests.core.builders import dag, ended, ending, started, task, typed
 from tests.core.test_dagrun import CANCEL, STOP
 from tests.core.test_map_streaming import A0, A1, B0, B1, PIPE, SUM, A, B, large, split
 
@@ -32,11 +32,13 @@ def fold(spec, *entries, keep_going=False):
 def test_failure_blocks_only_the_tasks_behind_it():
     run = fold(dag("a b c other last", "a>b b>c other>last"), keep_going=True)
     blocked = run.apply(failed(0)).ended
-    assert blocked == tuple(TaskEnded(n, 0, State.STOPPED, reason="not started: task 'a' failed") for n in (1, 2))
+    assert blocked == tuple(
+        typed(TaskEnded(n, 0, State.STOPPED, reason="not started: task 'a' failed")) for n in (1, 2)
+    )
     assert run.apply(ended(3)).ready == (4,)
     run.apply(ended(4))
     assert run.is_done
-    assert run.outcome() == (State.FAILED, "task 'a' failed: damaged (tasks that did not run: 2)\nTraceback")
+    assert ending(run) == (State.FAILED, "task 'a' failed: damaged (tasks that did not run: 2)\nTraceback")
 
 
 def test_abort_stops_a_run_that_keeps_going():
@@ -56,13 +58,13 @@ def test_merge_gets_the_rows_that_succeeded_and_the_run_names_the_others():
     assert [each.task for each in run.inputs(SUM)] == ["b", "b[1]"]
     run.apply(ended(SUM))
     note = "(sample=x) (tasks that did not run: 1; went on without them: sum)"
-    assert run.outcome() == (State.FAILED, f"task 'a[0]' failed: damaged {note}\nTraceback")
+    assert ending(run) == (State.FAILED, f"task 'a[0]' failed: damaged {note}\nTraceback")
 
 
 def test_merge_of_no_rows_is_blocked():
     run = fold(SKIPPING, split(A), failed(A0), failed(A1))
     assert run.states[:3] == [State.COMPLETED, State.STOPPED, State.STOPPED]
-    assert "also failed: a[1]" in run.outcome()[1]
+    assert "also failed: a[1]" in ending(run)[1]
 
 
 def test_inputs_of_a_partial_merge_are_saved_for_the_retry():
@@ -128,6 +130,6 @@ def test_any_run_ends_and_no_task_gets_less_than_it_allows(keep_going):
             waiting = [*dict.fromkeys([*waiting, *step.ready, *run.instances(index)])]
         assert run.is_done, seed
         assert all(run.attempts[index] for index, each in enumerate(spec.tasks) if each.always), seed
-        assert (run.outcome()[0] is State.FAILED) == (State.FAILED in run.states), seed
+        assert (ending(run)[0] is State.FAILED) == (State.FAILED in run.states), seed
         again = fold(spec, *log, keep_going=keep_going)
-        assert (again.states, again.outcome()) == (run.states, run.outcome()), seed
+        assert (again.states, ending(again)) == (run.states, ending(run)), seed

@@ -11,7 +11,7 @@ from meshflow.protocol.graph import DagSpec, check
 from meshflow.protocol.jobs import Input, Job
 from meshflow.protocol.messages import Finished, Work
 from meshflow.protocol.records import Entry, State, Stop, StopAsked, TaskEnded, TasksQueued, Value
-from tests.core.builders import ANN, attempt, dag, ended, finished, started, task
+from tests.core.builders import ANN, attempt, dag, ended, ending, finished, started, task
 from tests.core.driven import DrivenDag, asked
 from tests.core.test_dagrun import fold
 
@@ -115,7 +115,7 @@ def test_failed_instance_fails_run_and_stops_unstarted_tasks() -> None:
     run = fold(mapped(), ended(MODEL), ended(LIST), split(), started(FIRST))
     step = run.apply(ended(FIRST, State.FAILED, reason="broken"))
     assert [(each.task, each.state) for each in step.ended] == [(SUM, State.STOPPED), (SECOND, State.STOPPED)]
-    assert run.outcome() == (State.FAILED, "task 'fit[0]' failed: broken")
+    assert ending(run) == (State.FAILED, "task 'fit[0]' failed: broken")
     assert run.is_done
 
 

@@ -27,7 +27,7 @@ from meshflow.protocol.records import (
     TaskStarted,
 )
 from meshflow.protocol.requests import Append, AskStop, CreateRun, ListRuns, LoadRun, RemoveRun, UpdateRun
-from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, dag_record, member, task
+from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, dag_record, member, task, typed
 from tests.core.owning import Blueprints, Owning, driving, taken_over
 
 OTHER = RunId("other/d:1")
@@ -346,7 +346,7 @@ def test_stop_in_run_record_stops_locally_owned_run() -> None:
     owning.do(owning.runs.run_open(NodeId("client"), WF))
     owning.settle()
     owning.settle(now=3.0)
-    assert StopAsked(Stop.STOP, State.STOPPED, "enough") in owning.log(WF)
+    assert typed(StopAsked(Stop.STOP, State.STOPPED, "enough")) in owning.log(WF)
     assert [owning.record(run).state for run in (RUN, WF)] == [State.STOPPED, State.STOPPED]
 
 

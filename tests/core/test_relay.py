@@ -13,9 +13,10 @@ from meshflow.protocol.effects import Ask, Effect, Send
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.keys import call_key, own_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer, Stopping
+from meshflow.protocol.outcome_adapter import signal_arguments
 from meshflow.protocol.records import Batch, RunEnded, RunRecord, State, Stop, StopAsked, Value
 from meshflow.protocol.requests import LoadRun, SetFields
-from tests.core.builders import ANN, BOB, RUN, WF, attempt, dag, ended, finished, started, workflow_record
+from tests.core.builders import ANN, BOB, RUN, WF, attempt, dag, ended, finished, started, typed, workflow_record
 from tests.core.driven import DrivenDag
 
 BOSS, NEXT_BOSS = NodeId("boss"), NodeId("next boss")
@@ -290,7 +291,9 @@ def test_failing_dag_run_stops_workflow_after_failure_is_logged(state: State) ->
     assert relayed.relay.flush(False, 0.0) == []
     relayed.relay.logged(Batch(RUN, 2, "token", (ended(0, state),)))
     reason = f"task 'a' {state.value}: broken"
-    assert relayed.relay.flush(False, 0.0) == [own("trouble", "stop_workflow", state=state.value, reason=reason)]
+    assert relayed.relay.flush(False, 0.0) == [
+        own("trouble", "stop_workflow", **signal_arguments(typed(RunEnded(state, reason))))
+    ]
     assert relayed.relay.answered(SignalAnswer(own_key(RUN, "trouble"), {})) == []
     assert relayed.relay.flush(False, 9.0) == []
 
@@ -300,7 +303,9 @@ def test_dag_end_is_sent_after_log_write_and_resent_until_answered() -> None:
     relayed.fold.apply(ended(0, State.STOPPED))
     relayed.fold.apply(RunEnded(State.STOPPED, "enough"))
     assert relayed.relay.flush(False, 0.0) == []
-    end = own("ended", "dag_ended", name="d:1", state="stopped", reason="enough", total=2, done=1)
+    end = own(
+        "ended", "dag_ended", name="d:1", **signal_arguments(typed(RunEnded(State.STOPPED, "enough"))), total=2, done=1
+    )
     assert relayed.relay.flush(True, 0.1) == [end]
     assert not relayed.relay.is_done
     assert relayed.relay.flush(True, 1.1) == [end]

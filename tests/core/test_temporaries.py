@@ -10,9 +10,9 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.dependencies import PROBE, REMAKE
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Cancel
-from meshflow.protocol.records import CACHED, State, Temporary, Value
+from meshflow.protocol.records import State, Temporary, Value
 from meshflow.version import BUILD
-from tests.core.builders import ANN, BOB, ME, dag, dag_record, finished, member, task
+from tests.core.builders import ANN, BOB, ME, dag, dag_record, ending, finished, member, task
 from tests.core.driven import DrivenDag
 
 GROUPS = ((0, 1), (2,), (3, 4))
@@ -83,7 +83,7 @@ class World:
             self.receipts[job.name] = inputs, content
         absent = (job.name,) * (job.name not in self.files)
         temporary = Temporary((job.name,), absent, str(content)) if name in TEMPORARY else None
-        return self.end(job, known | {job.name: content}, temporary=temporary, reason=CACHED * is_kept)
+        return self.end(job, known | {job.name: content}, temporary=temporary, reason="cached" * is_kept)
 
     def split(self, job, name):
         follows = any(each.count for each in job.inputs)
@@ -143,7 +143,7 @@ def test_any_order_gives_consistent_files_and_a_second_run_does_nothing(noisy, f
             for name in gone:
                 del world.files[name]
             fold, log = world.run(spec, takeovers=0.02 * (seed % 2))
-            assert (fold.is_done, fold.outcome()) == (True, (State.COMPLETED, "")), (seed, turn)
+            assert (fold.is_done, ending(fold)) == (True, (State.COMPLETED, "")), (seed, turn)
             assert not [name for name in world.files if name.startswith(TEMPORARY)], (seed, turn)
             for inputs, _ in world.receipts.values():
                 assert inputs == {name: world.receipts[name][1] for name in inputs}, (seed, turn)
@@ -163,6 +163,6 @@ def test_maker_that_fails_the_second_time_blocks_its_reader():
     del world.files["merge[0]"], world.files["merge[1]"]
     world.broken = ("trim[0]",)
     fold, _ = world.run(spec, 0.0)
-    assert (fold.is_done, fold.outcome()[0]) == (True, State.FAILED)
+    assert (fold.is_done, ending(fold)[0]) == (True, State.FAILED)
     assert [name for name in ("merge[0]", "merge[1]") if name in world.files] == ["merge[1]"]
     assert fold.states[fold.tasks.names.index("merge[0]")] is State.STOPPED

@@ -10,6 +10,8 @@ from meshflow.ids import dag_run_id
 from meshflow.protocol.asks import DagCreation, RunClosure
 from meshflow.protocol.effects import Ask, Send
 from meshflow.protocol.messages import Owned, RunOpen, SignalAnswer
+from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import (
     DagEnded,
     DagRefused,
@@ -24,7 +26,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import AskStop, CreateRun, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import replace
-from tests.core.builders import ANN, BOB, ME, WF, workflow_record
+from tests.core.builders import ANN, BOB, ME, WF, ending, typed, workflow_record
 from tests.core.driven import WALL, asked
 from tests.core.driven_workflow import MAIN, SUB, Driven, answer
 
@@ -62,8 +64,8 @@ def test_the_dags_of_a_scheduled_run_start_only_when_its_loader_has_completed(st
     driven.owner.created("sub:1")
     assert not driven.owner.ends_with("sub:1")
     assert not driven.fold.clears_after("sub:1")
-    driven.owner.dag_ended("sub:1", state, "", 1, 1)
-    assert driven.flush()[0][-1] == (MAIN if state is State.COMPLETED else RunEnded(State.FAILED, ""))
+    driven.owner.dag_ended("sub:1", state, read_run_reason(state, ""), 1, 1)
+    assert driven.flush()[0][-1] == (MAIN if state is State.COMPLETED else typed(RunEnded(State.FAILED, "")))
 
 
 def test_takeover_after_loader_completed_starts_the_dags() -> None:
@@ -110,8 +112,8 @@ def test_run_cancelled_before_start_ends_without_note_about_missing_dags() -> No
     driven.begin()
     entries, _, _ = driven.flush()
     assert entries == [
-        StopAsked(Stop.CANCEL, State.CANCELLED, "never mind"),
-        RunEnded(State.CANCELLED, "never mind"),
+        typed(StopAsked(Stop.CANCEL, State.CANCELLED, "never mind")),
+        typed(RunEnded(State.CANCELLED, "never mind")),
     ]
 
 
@@ -240,7 +242,7 @@ def test_user_stop_is_logged_and_stops_open_dag_runs() -> None:
     driven.open(MAIN, SUB)
     assert driven.owner.ask_stop(Stop.CANCEL, "at once") == []
     entries, _, released = driven.flush()
-    assert entries == [StopAsked(Stop.CANCEL, State.CANCELLED, "at once")]
+    assert entries == [typed(StopAsked(Stop.CANCEL, State.CANCELLED, "at once"))]
     assert asked(released) == [AskStop(dag_run_id(WF, name), Stop.CANCEL, "at once") for name in ("d:1", "sub:1")]
 
 
@@ -267,7 +269,7 @@ def test_a_stop_after_the_end_was_logged_changes_nothing() -> None:
     driven = Driven(MAIN, DagEnded("d:1", State.COMPLETED))
     driven.flush()
     assert driven.owner.ask_stop(Stop.CANCEL, "too late") == []
-    assert driven.fold.outcome() == (State.COMPLETED, "")
+    assert ending(driven.fold) == (State.COMPLETED, "")
 
 
 def test_a_task_that_stops_the_workflow_aborts_it_and_is_answered_when_the_log_has_it() -> None:
@@ -276,7 +278,7 @@ def test_a_task_that_stops_the_workflow_aborts_it_and_is_answered_when_the_log_h
     reason = "a task asked the workflow to stop"
     assert driven.signal("stop_workflow") == []
     entries, _, released = driven.flush()
-    assert entries == [StopAsked(Stop.STOP, State.ABORTED, reason)]
+    assert entries == [typed(StopAsked(Stop.STOP, State.ABORTED, reason))]
     assert asked(released[:1]) == [AskStop(dag_run_id(WF, "d:1"), Stop.STOP, reason)]
     assert released[1:] == [answer()]
 
@@ -285,7 +287,7 @@ def test_stop_from_failing_dag_run_logs_its_state_and_reason() -> None:
     driven = Driven()
     driven.open(MAIN)
     driven.signal("stop_workflow", state="failed", reason="task 'a' failed: broken")
-    assert driven.flush()[0] == [StopAsked(Stop.STOP, State.FAILED, "task 'a' failed: broken")]
+    assert driven.flush()[0] == [typed(StopAsked(Stop.STOP, State.FAILED, "task 'a' failed: broken"))]
 
 
 @pytest.mark.parametrize("action", ["stop_workflow", "dag_ended"])
@@ -326,10 +328,13 @@ def test_failed_or_aborted_dag_run_ends_workflow_in_same_state(state: State) -> 
     driven.open(MAIN, SUB)
     driven.signal("dag_ended", name="sub:1", state=state.value, reason="broken")
     entries, _, released = driven.flush()
-    assert entries == [DagEnded("sub:1", state, "broken"), StopAsked(Stop.STOP, state, "broken (in sub:1)")]
+    assert entries == [
+        typed(DagEnded("sub:1", state, "broken")),
+        typed(StopAsked(Stop.STOP, state, "broken (in sub:1)")),
+    ]
     assert asked(released) == [AskStop(dag_run_id(WF, "d:1"), Stop.STOP, "broken (in sub:1)")]
     driven.signal("dag_ended", name="d:1", state="stopped")
-    assert driven.flush()[0][-1] == RunEnded(state, "broken (in sub:1)")
+    assert driven.flush()[0][-1] == typed(RunEnded(state, "broken (in sub:1)"))
 
 
 def test_last_dag_run_end_logs_run_end_then_finalizes_record_and_removes_document() -> None:
@@ -349,7 +354,7 @@ def test_last_dag_run_end_logs_run_end_then_finalizes_record_and_removes_documen
 def test_the_document_of_a_run_that_did_not_complete_stays_for_a_retry(state: State) -> None:
     driven = Driven(MAIN)
     driven.open(MAIN)
-    driven.owner.stop_in(Stop.STOP, state, "enough")
+    driven.owner.stop_in(Stop.STOP, state, read_run_reason(state, "enough"))
     driven.signal("dag_ended", name="d:1", state=state.value)
     _, _, released = driven.flush()
     closing = next(each for each in released if isinstance(each, Ask) and len(each.requests) > 1)
@@ -389,12 +394,12 @@ def test_nothing_is_kept_of_a_dag_run_that_has_ended() -> None:
     driven.owner.dag_owned("sub:1", BOB)
     driven.owner.dag_owned("unknown", BOB)
     driven.signal("join_dags", caller="sub:1", names=None, idle=True)
-    driven.owner.dag_ended("sub:1", State.COMPLETED, "", 1, 1)
+    driven.owner.dag_ended("sub:1", State.COMPLETED, PLAIN, 1, 1)
     driven.owner.dag_owned("sub:1", BOB)
     assert driven.owner.created("sub:1") == []
     owner = driven.owner
     assert (list(owner._created), owner._dag_owners, owner._idle) == (["d:1"], {}, {})
-    driven.owner.dag_ended("d:1", State.COMPLETED, "", 1, 1)
+    driven.owner.dag_ended("d:1", State.COMPLETED, PLAIN, 1, 1)
     assert (owner._created, owner._joins) == ({}, {})
 
 

@@ -18,7 +18,7 @@ from meshflow.protocol.records import (
     TasksQueued,
     Value,
 )
-from tests.core.builders import ANN, ended, started, workflow
+from tests.core.builders import ANN, ended, ending, started, workflow
 
 DATA = Value(b"data")
 
@@ -97,7 +97,7 @@ def test_a_run_is_done_when_no_dag_run_is_open() -> None:
     run.apply(DagEnded("d:1", State.COMPLETED))
     assert (run.is_done, run.open_dags, run.is_open("d:1")) == (False, ("sub:1",), False)
     run.apply(DagEnded("sub:1", State.COMPLETED))
-    assert (run.is_done, run.outcome()) == (True, (State.COMPLETED, ""))
+    assert (run.is_done, ending(run)) == (True, (State.COMPLETED, ""))
 
 
 def test_the_end_of_a_dag_run_is_recorded_once_and_only_of_one_that_was_started() -> None:
@@ -115,20 +115,20 @@ def test_dag_run_input_is_released_when_it_ends() -> None:
 
 def test_run_ended_entry_sets_outcome() -> None:
     run = fold(RunEnded(State.ABORTED, "so"))
-    assert (run.ended, run.outcome()) == (State.ABORTED, (State.ABORTED, "so"))
+    assert (run.ended, ending(run)) == (State.ABORTED, (State.ABORTED, "so"))
 
 
 def test_most_severe_stop_reason_sets_outcome() -> None:
     run = fold(StopAsked(Stop.STOP, State.STOPPED, "enough"))
-    assert run.outcome() == (State.STOPPED, "enough")
+    assert ending(run) == (State.STOPPED, "enough")
     run.apply(StopAsked(Stop.STOP, State.FAILED, "broken"))
     run.apply(StopAsked(Stop.STOP, State.ABORTED, "late"))
-    assert run.outcome() == (State.FAILED, "broken")
+    assert ending(run) == (State.FAILED, "broken")
 
 
 def test_later_stop_does_not_downgrade_cancel() -> None:
     run = fold(StopAsked(Stop.CANCEL, State.CANCELLED, "at once"), StopAsked(Stop.STOP, State.STOPPED, "enough"))
-    assert (run.stop, run.outcome()) == (Stop.CANCEL, (State.CANCELLED, "at once"))
+    assert (run.stop, ending(run)) == (Stop.CANCEL, (State.CANCELLED, "at once"))
 
 
 # --- joining ---
@@ -180,5 +180,5 @@ def test_replaying_log_twice_gives_same_state(log: list[Entry]) -> None:
     log.sort(key=lambda entry: isinstance(entry, DagEnded))  # a dag run ends after its start
     once, twice = fold(*log), fold(*log, *log)
     assert (once.dags, once.ends, once.open_dags) == (twice.dags, twice.ends, twice.open_dags)
-    assert (once.stop, once.outcome()) == (twice.stop, twice.outcome())
+    assert (once.stop, ending(once)) == (twice.stop, ending(twice))
     assert sorted((*once.open_dags, *once.ends)) == sorted(once.dags)

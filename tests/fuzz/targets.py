@@ -26,6 +26,7 @@ from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, SignalReq
 from meshflow.protocol import records, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import TaskJob
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import TAGS
@@ -126,7 +127,7 @@ def _frame_examples() -> list[bytes]:
     )  # type: ignore[arg-type]
     frames: list[Frame] = [
         RunTask(1, job, {"digest": b"code"}, False),
-        TaskEnded(1, State.COMPLETED, b"value", ("a", "b"), "why", _WALL, _WALL, False),
+        TaskEnded(1, State.COMPLETED, b"value", ("a", "b"), Outcome(Cause.RAISED, "why"), _WALL, _WALL, False),
         SignalRequest(1, 1, "start_dag", wire.encode_value({"name": "d"}), b"data"),
         StoreCall(1, 1, b"request"),
     ]

@@ -6,7 +6,6 @@ from meshflow.protocol.client_messages import Hindrance, NodeStatus
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Noted
 from meshflow.protocol.requests import Append
-from meshflow.protocol.software import ABOUT_PACKAGES
 from meshflow.session.runs.explanation import Explainer, store_error_of, wait_reasons
 from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
@@ -54,7 +53,7 @@ def test_tasks_held_back_by_owner_are_explained_as_limit_reached(client: Client,
 
 def test_a_task_that_idle_nodes_do_not_fit_waits_for_a_slot(client: Client, mesh: FakeMesh) -> None:
     misfit = "node carol has numpy 1.26 instead of 2.4"
-    noted = batch(DAG, 1, Noted(f"{ABOUT_PACKAGES}{misfit}; the work runs elsewhere"))
+    noted = batch(DAG, 1, Noted(f"packages: {misfit}; the work runs elsewhere"))
     mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0]), Append(noted)])
     view = client.run(RUN).view()
     idle, full = Node("carol", ("task",), 1, ()), Node("bob", ("task",), 1, ("other",))

@@ -125,17 +125,21 @@ def test_program_module_shadows_stdlib_module_of_same_name(
 
 def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
     pytest.importorskip("numpy")
-    assert failure_hint("ImportError: x") == ""
+    assert failure_hint(ImportError("x")) == ""
     activate(origin)
-    assert failure_hint("ValueError: x") == ""
-    assert failure_hint("ModuleNotFoundError: No module named 'numpy'").startswith("install numpy 0.1 on this node")
-    assert failure_hint("ModuleNotFoundError: No module named 'large'").startswith("/x/large.py was too large")
-    assert failure_hint("ModuleNotFoundError: No module named 'other'").startswith("there is much in /home/me/")
-    assert failure_hint("FileNotFoundError: '/code/0/beam/table.npy'").startswith("/x/beam/table.npy was too large")
-    assert (
-        failure_hint("FileNotFoundError: '/home/me/other.npy'") == failure_hint("FileNotFoundError: 'other.npy'") == ""
+    assert failure_hint(ValueError("x")) == ""
+    assert failure_hint(ModuleNotFoundError(name="numpy")).startswith("install numpy 0.1 on this node")
+    assert failure_hint(ModuleNotFoundError(name="large")).startswith("/x/large.py was too large")
+    assert failure_hint(ModuleNotFoundError(name="other")).startswith("there is much in /home/me/")
+    assert failure_hint(FileNotFoundError(2, "No file", "/code/0/beam/table.npy")).startswith(
+        "/x/beam/table.npy was too large"
     )
-    assert "Path(__file__).parent / 'flow.py'" in failure_hint("FileNotFoundError: [Errno 2] No file: 'flow.py'\n  'x'")
+    assert (
+        failure_hint(FileNotFoundError(2, "No file", "/home/me/other.npy"))
+        == failure_hint(FileNotFoundError(2, "No file", "other.npy"))
+        == ""
+    )
+    assert "Path(__file__).parent / 'flow.py'" in failure_hint(FileNotFoundError(2, "No file", "flow.py"))
 
 
 def test_package_data_omitted_from_snapshot_is_read_from_original_path(

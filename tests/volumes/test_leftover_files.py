@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.processes.runner.runner import describe
+from meshflow.processes.runner.failures import describe
 from meshflow.tasks import FunctionTask, ShellTask
 from meshflow.tasks.step_result import StepFailed
 from meshflow.volumes import Volume, failed_folders, save_file

@@ -10,8 +10,8 @@ from starlette.testclient import TestClient
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.core.dispatch.dispatch import permanent
-from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.ids import RunId
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import UpdateRun
 from meshflow.web.api import ENDPOINTS, openapi
@@ -114,7 +114,7 @@ def test_run_endpoints_return_graph_times_tasks_and_output(page: TestClient) -> 
 
 
 def test_the_explanation_of_a_run_has_its_notes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshflow.views.run.RunView.notes", FAILED_CALLS.note("errors"))
+    monkeypatch.setattr("meshflow.views.run.RunView.notes", (Note(Topic.FAILED_CALLS, "errors"),))
     (note,) = page.get(f"/api/v1/runs/{RUN}").json()["explanation"]["because"]
     assert "some calls have raised errors" in note["text"]
 

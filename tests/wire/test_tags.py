@@ -57,6 +57,7 @@ FROZEN = """
     AskTogether, 129 Follow, 130 Followed, 131 ShardData, 132 Ask, 133 Answers, 134 AnswerForShards, 135 Delivered,
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,
     141 CreateDocument, 142 ReplicaOffer, 143 Replica,
+    160 ErrorInfo, 161 Note, 162 OutcomeFacts,
 170 PutFile, 171 FindFile
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""

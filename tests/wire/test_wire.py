@@ -226,7 +226,7 @@ def test_whole_numbers_are_taken_for_floats() -> None:
 
 
 def test_enums_travel_as_their_values() -> None:
-    assert wire.encode(RunEnded(State.FAILED)) == msgpack.packb([66, ["failed", ""]])
+    assert wire.encode(RunEnded(State.FAILED)) == msgpack.packb([66, ["failed", "", None]])
     tag, fields = msgpack.unpackb(wire.encode(Member(NodeId("n"), "a", 0, Status.LEFT)))
     assert (tag, fields[:4]) == (46, ["n", "a", 0, 3])
 

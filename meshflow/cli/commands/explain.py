@@ -11,8 +11,9 @@ from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, reason_document
 from meshflow.core.reasons import failures, of_store
-from meshflow.core.run.notes import FAILED_CALLS
 from meshflow.errors import StoreUnavailable
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Topic
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import store_error_of
 from meshflow.session.runs.handle import RunHandle
@@ -45,7 +46,7 @@ def explain(reference: str, output: str) -> None:
             subject, reason = f"{run.id}/{task}" if task else run.id, run.explain(task or None)
             if reason.code == "failed" and output == "text":
                 debug = _debug_command(run, task)
-            elif FAILED_CALLS.note("") in run.record.reason and not task:
+            elif not task and any(note.topic is Topic.FAILED_CALLS for note in read_outcome(run.record).notes):
                 debug = f"meshflow debug {run.id}"
     if output == "json":
         print_json(document("explanation", subject, **reason_document(reason)))

@@ -71,11 +71,12 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.jobs import DagJob, GroupJob
 from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
 from meshflow.protocol.messages import Cancel, Completed, Finished, Output, Owned, Reports, ReportsAck, Returned, Work
+from meshflow.protocol.outcome_adapter import note_entry
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import (
     Batch,
     Entry,
     Noted,
-    RunEnded,
     RunRecord,
     State,
     Stop,
@@ -88,7 +89,6 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
 from meshflow.protocol.resources import DURATION, amounts_of
-from meshflow.protocol.software import ABOUT_HOSTS, ABOUT_PACKAGES
 from meshflow.protocol.structs import replace
 
 _ENTRY_BYTES = 96
@@ -514,7 +514,7 @@ class DagOwner:
             if 0 <= each.task < len(instances) and self.fold.is_open(task := instances[each.task]):
                 fields = Value(each.value.inline, size_bytes=len(each.value.inline)), each.limit, each.reason
                 end = TaskEnded(task, 1, State.COMPLETED, *fields, each.started_at, each.ended_at, split.node)
-                end = replace(end, dependencies=each.dependencies, temporary=each.temporary)
+                end = replace(end, dependencies=each.dependencies, temporary=each.temporary, facts=each.facts)
                 self._follow(self._record_entry(end, len(end.value.inline) + len(end.dependencies)))
                 effects += self._recall(self._remakes.after(end))
         return effects
@@ -769,12 +769,12 @@ class DagOwner:
 
     def _end(self, wall_at: float, *, is_last: bool) -> None:
         self._is_ending = True
-        state, reason = self.fold.outcome()
+        end = self.fold.final_entry()
         # Not together with the append, because such a request is performed even if the append is refused.
-        last = [self.log.final_ask(self._progress.update(state, reason, wall_at)), *self.blobs.drop_all()]
+        last = [self.log.final_ask(self._progress.update(end.state, end.reason, wall_at)), *self.blobs.drop_all()]
         self.log.add(requests=self._ranking.save_requests(self._record.workflow, wall_at))
-        self._record_entry(RunEnded(state, reason), then=last)
-        if not (is_last and state is State.COMPLETED):
+        self._record_entry(end, then=last)
+        if not (is_last and end.state is State.COMPLETED):
             self.write_provenance(wall_at)
 
     # --- time ---
@@ -808,9 +808,9 @@ class DagOwner:
         of the workflow run is removed, so nobody can read its timings."""
         self._offset_s = wall_at - now
         while self.fits.notes and not self._is_ending:
-            self.log.add(Noted(ABOUT_PACKAGES + self.fits.notes.pop(0)))
+            self.log.add(note_entry(Note(Topic.PACKAGES, self.fits.notes.pop(0))))
         while self._setbacks.notes and not self._is_ending:
-            self.log.add(Noted(ABOUT_HOSTS + self._setbacks.notes.pop(0)))
+            self.log.add(note_entry(Note(Topic.HOSTS, self._setbacks.notes.pop(0))))
         self._is_gathering = now < self._gathers_until()
         if self._is_gathering:
             return []

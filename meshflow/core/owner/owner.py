@@ -56,6 +56,7 @@ from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Forfeited, Offer, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
 from meshflow.protocol.software import FitAnswer
@@ -390,7 +391,7 @@ class Owner:
         workflow = self._workflows.get(workflow_of(run))
         if workflow is not None and workflow.run != run and isinstance(record, RunRecord):
             self._agenda.touch(workflow.run)
-            workflow.dag_ended(record.name, record.state, record.reason, record.total, record.done)
+            workflow.dag_ended(record.name, record.state, read_outcome(record), record.total, record.done)
         return effects
 
     def _note_pause(self, record: RunRecord) -> bool:
@@ -502,8 +503,8 @@ class Owner:
             self._relays[run].logged(batch)
         if run in self._dags and any(isinstance(entry, RunEnded) for entry in batch.entries):
             self._closed[run] = None
-            state, reason = self._dags[run].fold.outcome()
-            effects.append(Emit(RunFinished(run, state.value, reason)))
+            end = self._dags[run].fold.final_entry()
+            effects.append(Emit(RunFinished(run, end.state.value, end.reason)))
         return effects
 
     def _lose(self, run: RunId, epoch: int) -> list[Effect]:
@@ -518,7 +519,8 @@ class Owner:
 
     def _end_together(self, dag: DagOwner, parent: WorkflowOwner, last: Ask, wall_at: float) -> Ask:
         """End the workflow run with its dag run, whose last batch is in `last`."""
-        parent.dag_ended(dag_run_name(dag.run), *dag.fold.outcome(), dag.fold.counts.total, dag.fold.counts.done)
+        end, counts = dag.fold.final_entry(), dag.fold.counts
+        parent.dag_ended(dag_run_name(dag.run), end.state, read_outcome(end), counts.total, counts.done)
         dag.log.follow_with(parent.flush(wall_at))
         later = [*dag.log.next_asks, *parent.log.next_asks]
         self._endings[dag.run] = [last, *later]
@@ -560,9 +562,9 @@ class Owner:
         workflow = self._workflows.get(run)
         if workflow is None:
             return []
-        state, reason = workflow.fold.outcome()
+        end = workflow.fold.final_entry()
         self._drop(run)
-        return [Emit(RunFinished(run, state.value, reason, workflow.name, workflow.arguments or None))]
+        return [Emit(RunFinished(run, end.state.value, end.reason, workflow.name, workflow.arguments or None))]
 
     # --- moving on ---
 

@@ -22,6 +22,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import attempt_key, caller_of, own_key, task_of
 from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.messages import Signal, SignalAnswer
+from meshflow.protocol.outcome_adapter import signal_arguments
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
@@ -158,12 +159,10 @@ class Relay:
         name = dag_run_name(self.dag.run)
         if self._is_failure_logged and not self._has_reported_failure:
             self._has_reported_failure = True
-            state, reason = fold.outcome()
-            self._add_signal("trouble", "stop_workflow", {"state": state.value, "reason": reason}, now)
+            self._add_signal("trouble", "stop_workflow", signal_arguments(fold.final_entry()), now)
         if is_closed and not self._has_reported_end:
             self._has_reported_end = True
-            state, reason = fold.outcome()
-            end: dict[str, object] = {"name": name, "state": state.value, "reason": reason}
+            end = {"name": name, **signal_arguments(fold.final_entry())}
             end |= {"total": fold.counts.total, "done": fold.counts.done}
             # No task is left that could hear an answer.
             self._pending = {key: pending for key, pending in self._pending.items() if pending.sender is None}

@@ -4,7 +4,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.records import CACHED, State, Stop, StopAsked, TaskEnded, ValuesLost
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, ValuesLost
 
 
 class Recall(NamedTuple):
@@ -62,7 +64,8 @@ class Remakes:
             done = tuple(filter(fold.has_result, tasks))
             if once := [fold.tasks.names[task] for task in done if self._has_had_its_attempt(task)]:
                 reason = f"{why}, and task {once[0]!r} may not run again; submit the workflow again"
-                yield Recall((), why, StopAsked(Stop.STOP, State.FAILED, reason))
+                stop = with_outcome(StopAsked(Stop.STOP, State.FAILED, ""), Outcome(Cause.VALUE_UNAVAILABLE, reason))
+                yield Recall((), why, stop)
             else:
                 yield Recall(tasks, why, ValuesLost(done, changed=maker))
 
@@ -70,4 +73,4 @@ class Remakes:
         if not (self._fold.tasks.shapes[task].at_most_once and self._fold.has_result(task)):
             return False
         end = self._fold.ends[task]
-        return end.attempt > 0 and not end.reason.startswith(CACHED)
+        return end.attempt > 0 and read_outcome(end).cause is not Cause.CACHED

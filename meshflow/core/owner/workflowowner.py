@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from meshflow.core.owner.admission import dag_record, note_start, owned
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
-from meshflow.core.run.outcome import is_outcome, with_note
+from meshflow.core.run.outcome import is_outcome
 from meshflow.core.run.provenance import instant
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
@@ -23,12 +23,13 @@ from meshflow.protocol.asks import DagCreation, DagLookup, PendingAsks, RunClosu
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.messages import Owned, RunOpen, Signal, SignalAnswer
+from meshflow.protocol.outcome_adapter import encode_reason, read_signal_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import (
     DagEnded,
     DagRefused,
     DagStarted,
     Noted,
-    RunEnded,
     RunRecord,
     State,
     Stop,
@@ -226,40 +227,42 @@ class WorkflowOwner:
         return SignalAnswer(key, None, f"the dag run {failed} has failed") if failed else SignalAnswer(key, result)
 
     def _stop_workflow(self, sender: NodeId, signal: Signal) -> list[Effect]:
-        state = _outcome(signal.arguments.get("state", State.ABORTED.value))
+        state = _final_state(signal.arguments.get("state", State.ABORTED.value))
         if state is None:
             return [Send(sender, SignalAnswer(signal.key, None, _no_outcome(signal)))]
-        reason = str(signal.arguments.get("reason", WORKFLOW_STOPPED))
-        self.stop_in(Stop.STOP, state, self._with_dag_name(reason, dag_run_name(run_of(signal.key))))
+        outcome = Outcome(Cause.STOP_REQUESTED, WORKFLOW_STOPPED)
+        if "reason" in signal.arguments:
+            outcome = read_signal_outcome(state, signal.arguments)
+        self.stop_in(Stop.STOP, state, self._with_dag_name(outcome, dag_run_name(run_of(signal.key))))
         return self._answer(sender, SignalAnswer(signal.key, {}))
 
-    def _with_dag_name(self, reason: str, name: str) -> str:
-        """The reason of a dag run with its name, if the run has several."""
+    def _with_dag_name(self, outcome: Outcome, name: str) -> Outcome:
+        """The outcome of a dag run with its name, if the run has several."""
         has_several = len(self.fold.dags) > 1 + bool(self.fold.spec.loader)
-        return with_note(reason, f"in {name}" if name and has_several else "")
+        return outcome.with_remark(f"in {name}" if name and has_several else "")
 
     def _dag_ended(self, sender: NodeId, signal: Signal) -> list[Effect]:
         arguments = signal.arguments
-        state = _outcome(arguments.get("state"))
+        state = _final_state(arguments.get("state"))
         if state is None:
             return [Send(sender, SignalAnswer(signal.key, None, _no_outcome(signal)))]
-        name, reason = str(arguments.get("name", "")), str(arguments.get("reason", ""))
-        self.dag_ended(name, state, reason, _int(arguments.get("total")), _int(arguments.get("done")))
+        name, outcome = str(arguments.get("name", "")), read_signal_outcome(state, arguments)
+        self.dag_ended(name, state, outcome, _int(arguments.get("total")), _int(arguments.get("done")))
         return self._answer(sender, SignalAnswer(signal.key, {}))
 
-    def dag_ended(self, name: str, state: State, reason: str, total: int, done: int) -> None:
+    def dag_ended(self, name: str, state: State, outcome: Outcome, total: int, done: int) -> None:
         """A dag run has ended, according to its owner or its record. Only the first report has an effect."""
         if not self.fold.is_open(name):
             return
         self._idle.pop(name, None)
         self._created.pop(name, None)
         self._dag_owners.pop(name, None)
-        entry = DagEnded(name, state, reason, total, done)
+        entry = with_outcome(DagEnded(name, state, total=total, done=done), outcome)
         self.fold.apply(entry)
-        self.log.add(entry, size_bytes=_ENTRY_BYTES + len(reason))
+        self.log.add(entry, size_bytes=_ENTRY_BYTES + len(entry.reason))
         if state in (State.FAILED, State.ABORTED):
             goes_on = state is State.FAILED and self._record.keep_going
-            self.stop_in(Stop.NONE if goes_on else Stop.STOP, state, self._with_dag_name(reason, name))
+            self.stop_in(Stop.NONE if goes_on else Stop.STOP, state, self._with_dag_name(outcome, name))
         self._answer_joins()
 
     def ends_with(self, name: str) -> bool:
@@ -285,26 +288,27 @@ class WorkflowOwner:
 
     def ask_stop(self, stop: Stop, reason: str) -> list[Effect]:
         """End this run early, because a user has requested it."""
-        self.stop_in(stop, State.CANCELLED if stop is Stop.CANCEL else State.STOPPED, reason)
+        state = State.CANCELLED if stop is Stop.CANCEL else State.STOPPED
+        self.stop_in(stop, state, Outcome(Cause.STOP_REQUESTED, reason))
         return []
 
-    def stop_in(self, stop: Stop, state: State, reason: str) -> None:
+    def stop_in(self, stop: Stop, state: State, outcome: Outcome) -> None:
         """End the run early in `state`, unless it is already ending in a more serious state. Open dag runs are stopped
         after the log contains this. Otherwise, the next owner would not know the reason."""
         if self.fold.ended is not None:
             return
         before = (self.fold.stop, self.fold.end_state)
-        entry = StopAsked(stop, state, reason)
+        entry = with_outcome(StopAsked(stop, state, ""), outcome)
         self.fold.apply(entry)
         if (self.fold.stop, self.fold.end_state) == before:
             return
         stopped = () if stop is Stop.NONE else self.fold.open_dags
         asks = [self._ask_stop_of(name) for name in stopped if name in self._created]
-        self.log.add(entry, then=asks, size_bytes=len(reason) + _ENTRY_BYTES)
+        self.log.add(entry, then=asks, size_bytes=len(entry.reason) + _ENTRY_BYTES)
 
     def stop_reason(self) -> str:
         """The reason why its dag runs must end early."""
-        return self.fold.reason or "the workflow was stopped"
+        return encode_reason(self.fold.outcome) or "the workflow was stopped"
 
     def _ask_stop_of(self, name: str) -> Effect:
         request = AskStop(dag_run_id(self.run, name), self.fold.stop, self.stop_reason())
@@ -325,19 +329,19 @@ class WorkflowOwner:
     def final_ask(self) -> Effect:
         """The last requests after the end is in the log: remove the document, unless it should be kept or a retry needs
         it, and finish the record."""
-        state, reason = self.fold.outcome()
+        last = self.fold.final_entry()
         total = sum(end.total for end in self.fold.ends.values())
         done = sum(end.done for end in self.fold.ends.values())
         final = UpdateRun(
             self.run,
             self.log.epoch,
-            state=state,
-            reason=reason,
+            state=last.state,
+            reason=last.reason,
             ended_at=self._ended_at,
             total=total,
             done=done,
         )
-        if self.fold.spec.clear_data_store and state is State.COMPLETED:
+        if self.fold.spec.clear_data_store and last.state is State.COMPLETED:
             return self._asks.ask(RunClosure(self.run), RemoveDocument(self.run), final)
         duration_s = self._ended_at - self._started_at
         times: dict[str, object] = {"end_time": instant(self._ended_at), "duration": duration_s}
@@ -352,7 +356,7 @@ class WorkflowOwner:
         if self.fold.is_done and not self._is_ending:
             self._is_ending = True
             self._ended_at = wall_at
-            entry = RunEnded(*self.fold.outcome())
+            entry = self.fold.final_entry()
             self.fold.apply(entry)
             self.log.add(entry, then=[self.final_ask()])
         return self.log.flush(wall_at)
@@ -367,7 +371,7 @@ def _refuse_repetition(key: str, dag: str, task: str) -> SignalAnswer:
     return SignalAnswer(key, {"dag_name": None, "kind": "RequestFailed"}, error)
 
 
-def _outcome(value: object) -> State | None:
+def _final_state(value: object) -> State | None:
     """The state of that name, or None if no run can end in such a state."""
     return next((state for state in State if state.value == value and is_outcome(state)), None)
 

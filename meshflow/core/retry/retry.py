@@ -34,7 +34,7 @@ from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tre
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.notes import VERSIONS, without_notes
+from meshflow.core.run.notes import WORDINGS
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
@@ -43,6 +43,8 @@ from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
 from meshflow.protocol.graph import ONLY, DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
+from meshflow.protocol.outcome_adapter import C, read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome, Topic
 from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (
     Batch,
@@ -252,7 +254,7 @@ class Retry:
         kept_count = sum(dag.past.kept_count for dag in self._dags.values())
         reusing = {dag.old_spec.tasks[task].name: None for dag in self._dags.values() for task in dag.reusing}
         versions = tuple({text: None for _, _, text in made_with})
-        notes = [VERSIONS.sentence(versions)] if versions else []
+        notes = [WORDINGS[Topic.VERSIONS].sentence(versions)] if versions else []
         plan = Plan(
             tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), (*self._warnings(), *notes), versions
         )
@@ -534,7 +536,7 @@ class Retry:
             PutBlob(
                 self._new,
                 reuse_key(dag.started.name, dag.old_spec.tasks[each.mapped].name, digest),
-                wire.encode(replace(each.end, reason=f"kept: from run {self._old.run}")),
+                wire.encode(with_outcome(each.end, Outcome(Cause.REUSED, f"kept: from run {self._old.run}"))),
             )
             for each, digest in zip(offers, digests, strict=True)
             if digest
@@ -617,9 +619,7 @@ class Retry:
                 number = dag.number_now(entry.task)
                 if entry.state is State.SKIPPED or number is None or fold.states[number].is_final:
                     continue
-                end = replace(
-                    entry, task=number, value=replace(entry.value, holder=NO_NODE), reason=without_notes(entry.reason)
-                )
+                end = _without_notes(replace(entry, task=number, value=replace(entry.value, holder=NO_NODE)))
                 if end.temporary is not None:  # They may have been removed since.
                     end = replace(end, temporary=replace(end.temporary, absent=end.temporary.names))
                 # Tasks that are skipped as a consequence may have another state in the old run, which was stopping.
@@ -670,7 +670,7 @@ class Retry:
             if dag.ended is not None:
                 counts = dag.reused_count, dag.reused_count
                 yield from self._ask(
-                    *log.add(DagEnded(each.name, dag.ended.state, without_notes(dag.ended.reason), *counts))
+                    *log.add(_without_notes(replace(dag.ended, name=each.name, total=counts[0], done=counts[1])))
                 )
         yield from self._ask(*log.rest())
 
@@ -717,3 +717,9 @@ def is_left_out(argument: object) -> bool:
 def _without_values(end: TaskEnded) -> TaskEnded:
     """The end of a task without its values, but with the same number of rows. This is sufficient for a fold."""
     return replace(end, value=Value(), rows=None if end.rows is None else (Value(),) * len(end.rows))
+
+
+def _without_notes(entry: C) -> C:
+    """The notes of an earlier run are not told again."""
+    outcome = read_outcome(entry)
+    return with_outcome(entry, replace(outcome, notes=())) if outcome.notes else entry

@@ -36,10 +36,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from meshflow.core.run.counts import Counts
-from meshflow.core.run.failures import LEFT_OUT, Failures
+from meshflow.core.run.failures import Failures
 from meshflow.core.run.needs import Needs
-from meshflow.core.run.notes import PARTIAL, merged, with_notes
-from meshflow.core.run.outcome import is_more_severe, with_note
+from meshflow.core.run.notes import merged
+from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.core.run.task_graph import TaskGraph
@@ -47,6 +47,8 @@ from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,
@@ -73,6 +75,7 @@ _UNLOCKS = (State.COMPLETED, State.SKIPPED, State.STOPPED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 _ORDER_SLOTS = (AFTER_SLOT, AFTER_FILES_SLOT)
 _NO_VALUE = Value()
+_NOT_SELECTED = with_outcome(TaskEnded(0, 0, State.SKIPPED), Outcome(Cause.NOT_SELECTED, "no parent selected it"))
 
 
 class Step(Struct):
@@ -133,7 +136,9 @@ class DagRun(TaskGraph):
         """The ends of tasks. When no task can need the value any more, the value or the whole end is removed."""
         self.stop = Stop.NONE
         self.end_state = State.COMPLETED
-        self.reason = self._notes = ""
+        self.outcome = PLAIN
+        """Why the run ends in `end_state`."""
+        self._notes: tuple[Note, ...] = ()
         self.ended: State | None = None
         self.done_count = 0
         """The number of ended tasks."""
@@ -171,11 +176,12 @@ class DagRun(TaskGraph):
         """Whether every task has ended, so that the run can be ended."""
         return self.done_count == len(self.states)
 
-    def outcome(self) -> tuple[State, str]:
-        """The final state the run has, or would have if it ended now, and the reason."""
-        if not self.missing.tolerated or self.end_state is not State.FAILED or self.ended is not None:
-            return self.end_state, with_notes(self.reason, self._notes)
-        return self.end_state, with_notes(self.missing.summary(self.reason, self._describe), self._notes)
+    def final_entry(self) -> RunEnded:
+        """The state and the outcome that the run has, or would have if it ended now."""
+        outcome = self.outcome
+        if self.missing.tolerated and self.end_state is State.FAILED and self.ended is None:
+            outcome = outcome.with_remark(self.missing.summary(self._describe))
+        return run_ended(self.end_state, outcome, self._notes)
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
@@ -285,9 +291,9 @@ class DagRun(TaskGraph):
                     else merge_steps([self._end(end) for end in ends_of(entry)])
                 )
             case StopAsked():
-                return self._stop(entry.stop, entry.state, entry.reason)
-            case RunEnded(state=state, reason=reason):
-                self.ended, self.end_state, self.reason = state, state, reason
+                return self._stop(entry.stop, entry.state, read_outcome(entry))
+            case RunEnded(state=state):
+                self.ended, self.end_state, self.outcome = state, state, read_outcome(entry)
             case ValuesLost():
                 return self._lose_values(entry)
             case TasksQueued(tasks=tasks):
@@ -327,11 +333,12 @@ class DagRun(TaskGraph):
         if entry.temporary is not None:
             self.temporaries.note_end(task, entry.temporary)
             self._retain(self.mapped_of(task))
-        if entry.reason.startswith(LEFT_OUT) and not entry.attempt:
+        outcome = read_outcome(entry) if entry.facts or entry.reason else PLAIN  # Plain tasks make no call.
+        if not entry.attempt and outcome.cause is Cause.LEFT_OUT:
             self.missing.left_out[task], self._is_tolerant = None, True
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
-        if entry.reason:
-            self._notes = merged(self._notes, entry.reason)
+        if outcome.notes:
+            self._notes = merged(self._notes, outcome.notes)
         if entry.labels:
             self._labels[task], self._inputs[task] = entry.labels, entry.inputs
         if entry.rows is not None:
@@ -346,11 +353,11 @@ class DagRun(TaskGraph):
             entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None, inputs=None)
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
-            reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"
             if is_more_severe(entry.state, self.end_state):  # Finding a label takes long in a large map.
-                self.end_state, self.reason = entry.state, with_note(reason, self._label(task))
+                self.end_state = entry.state
+                self.outcome = caused_by_task(self.tasks.names[task], self._label(task), entry.state, outcome)
             if not self._tolerates(entry):
-                return self._stop(Stop.STOP, self.end_state, self.reason)
+                return self._stop(Stop.STOP, self.end_state, self.outcome)
             self.missing.tolerated[task] = None
         elif self.stop is not Stop.NONE:
             return Step(self.ready()) if self._cleanups else NOTHING
@@ -398,9 +405,10 @@ class DagRun(TaskGraph):
         return True
 
     def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
-        if entry.is_interrupted:
+        cause = read_outcome(entry).cause
+        if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1
-        elif entry.state is State.LOST and entry.needs:
+        elif cause is Cause.PREEMPTED and entry.needs:
             self.needs.own[entry.task] = entry.needs
         elif entry.state is State.LOST and not entry.is_excused:
             self.losses[entry.task] += 1
@@ -652,11 +660,12 @@ class DagRun(TaskGraph):
             if self._pending_parents[child] > 0 or self.states[child].is_final or child in self.started_on:
                 continue
             if self.missing.causes and (cause := self._blocker(child)) is not None:
-                reason = f"not started: task {self.tasks.names[cause]!r} failed"
+                name = self.tasks.names[cause]
+                outcome = Outcome(Cause.UPSTREAM_FAILED, f"not started: task {name!r} failed", task=name)
                 if cause in self.missing.left_out:
-                    reason = self.left_out_reason(child)
-                    self._notes = merged(self._notes, reason)
-                ended.append(TaskEnded(child, 0, State.STOPPED, reason=reason))
+                    outcome = self.left_out_outcome(child)
+                    self._notes = merged(self._notes, outcome.notes)
+                ended.append(with_outcome(TaskEnded(child, 0, State.STOPPED), outcome))
                 self._become_final(ended[-1], cause)
                 if child in self._mapped:
                     self._pending_instances[self._mapped[child]] -= 1
@@ -664,16 +673,17 @@ class DagRun(TaskGraph):
                 ready.append(child)
                 continue
             else:
-                ended.append(TaskEnded(child, 0, State.SKIPPED, reason="no parent selected it"))
+                ended.append(replace(_NOT_SELECTED, task=child))
                 self._become_final(ended[-1])
                 self.counts.end(ended[-1], is_mapped=False)
             released += self._released_by(child, None)
         return Step(tuple(sorted(ready)), tuple(ended))
 
-    def left_out_reason(self, task: int) -> str:
-        """The reason of a task that `--only` does not ask for."""
+    def left_out_outcome(self, task: int) -> Outcome:
+        """The outcome of a task that `--only` does not ask for."""
         step = self.spec.tasks[self.mapped_of(task)]
-        return LEFT_OUT + ("" if step.is_builtin else PARTIAL.note(step.name))
+        notes = () if step.is_builtin else (Note(Topic.PARTIAL, step.name),)
+        return Outcome(Cause.LEFT_OUT, "not started: left out by --only", notes=notes)
 
     def _released_by(self, task: int, limit: Sequence[str] | None) -> list[int]:
         """The tasks that wait for one parent less, because this task or instance has ended with this limit."""
@@ -728,22 +738,21 @@ class DagRun(TaskGraph):
                 return True
         return False
 
-    def _stop(self, stop: Stop, state: State, reason: str) -> Step:
+    def _stop(self, stop: Stop, state: State, outcome: Outcome) -> Step:
         is_first = self.stop is Stop.NONE
         if self.stop is not Stop.CANCEL:
             self.stop = stop
         if is_more_severe(state, self.end_state):
-            self.end_state, self.reason = state, reason
+            self.end_state, self.outcome = state, outcome
         return self._end_unstarted(range(self.total_count) if is_first else [*self._cleanups])
 
     def _end_unstarted(self, tasks: Iterable[int]) -> Step:
         state = State.CANCELLED if self.stop is Stop.CANCEL else State.STOPPED
-        # Only the failed task reports the traceback after the first line, not each task that did not start.
-        reason = "not started: " + self.reason.partition("\n")[0]
+        unstarted = with_outcome(TaskEnded(0, 0, state), not_started(self.outcome))
         ended = []
         for task in tasks:
             if not self.states[task].is_final and task not in self.started_on and self.is_halted(task):
-                end = TaskEnded(task, 0, state, reason=reason)
+                end = replace(unstarted, task=task)
                 self._become_final(end)
                 ended.append(end)
         return Step(self.ready(), tuple(ended)) if ended or self._cleanups else NOTHING

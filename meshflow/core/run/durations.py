@@ -9,7 +9,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.records import CACHED, State, TaskEnded
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.resources import DURATION, amounts_of
 
 _GUESS_S = 0.1
@@ -110,7 +112,8 @@ class Durations:
     def note_end(self, end: TaskEnded) -> None:
         """An attempt has ended. It counts if it has done the work of its task."""
         is_work = end.started_at and self._run.tasks.shapes[end.task].splits is None
-        if is_work and end.state is State.COMPLETED and not end.reason.startswith(CACHED):
+        is_cached = (end.facts or end.reason) and read_outcome(end).cause is Cause.CACHED  # Plain tasks make no call.
+        if is_work and end.state is State.COMPLETED and not is_cached:
             self.note(end.task, end.ended_at - end.started_at)
 
     def note(self, task: int, took_s: float) -> None:

@@ -8,11 +8,6 @@ Invariant: the inputs of these tasks, and of those that have run without them, s
 
 from collections.abc import Callable, Sequence
 
-from meshflow.core.run.outcome import with_note
-
-LEFT_OUT = "not started: left out by --only"
-"""The beginning of the reason of such a task, and of those behind it."""
-
 _MAX_NAMED = 10
 
 
@@ -50,14 +45,14 @@ class Failures:
         """Whether a retry will run the task again."""
         return task in self.causes or task in self.incomplete
 
-    def summary(self, reason: str, describe: Callable[[int], str]) -> str:
-        """The reason of the first failure, with the others and their consequences."""
+    def summary(self, describe: Callable[[int], str]) -> str:
+        """A remark on the failures after the first one, and on their consequences."""
         others, blocked_count = [*self.tolerated][1:], len(self.causes) - len(self.tolerated)
         notes = [f"also failed: {_listed(others, describe)}"] if others else []
         notes += [f"tasks that did not run: {blocked_count}"] if blocked_count else []
         if self.incomplete:
             notes.append(f"went on without them: {_listed([*self.incomplete], describe)}")
-        return with_note(reason, "; ".join(notes))
+        return "; ".join(notes)
 
 
 def _listed(tasks: Sequence[int], describe: Callable[[int], str]) -> str:

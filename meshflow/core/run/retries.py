@@ -12,24 +12,28 @@ from meshflow.labels import labels_after
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amount_text, amounts_of
 from meshflow.protocol.row_inputs import inputs_after
 from meshflow.protocol.structs import replace
 
+_DECLINED, _RETURNED = Outcome(Cause.DECLINED), Outcome(Cause.RETURNED)
+
 
 def is_declined(report: Finished) -> bool:
     """Whether it is of a probe that has found no result, or of a split that needs all rows."""
-    return report.state is State.QUEUED and (report.temporary is not None or report.links is not None)
+    return report.state is State.QUEUED and read_outcome(report).cause is Cause.DECLINED
 
 
 def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     """The log entry for an attempt that ended on the node of that name."""
     task, attempt = report.attempt.task, report.attempt.attempt
     if is_declined(report):
-        return TaskEnded(task, attempt, State.QUEUED, retry=True, links=report.links)
+        return with_outcome(TaskEnded(task, attempt, State.QUEUED, retry=True, links=report.links), _DECLINED)
     if report.state is State.SKIPPED and fold.spec.is_partial:
-        return TaskEnded(task, 0, State.STOPPED, reason=fold.left_out_reason(task))
+        return with_outcome(TaskEnded(task, 0, State.STOPPED), fold.left_out_outcome(task))
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
@@ -39,7 +43,20 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
         rows = report.rows  # A run that is stopping starts no new attempts.
     fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
     follows = report.follows and rows is not None
-    end = TaskEnded(task, attempt, state, *fields, node, retry, rows, report.usage, follows, None, report.dependencies)
+    end = TaskEnded(
+        task,
+        attempt,
+        state,
+        *fields,
+        node,
+        retry,
+        rows,
+        report.usage,
+        follows,
+        None,
+        report.dependencies,
+        facts=report.facts,
+    )
     if report.temporary is not None and state is State.COMPLETED:
         return replace(end, temporary=report.temporary)
     if rows is None:
@@ -51,7 +68,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if len(rows) != (count := len(fold.instances(task))):
         what = "made again" if fold.temporaries.remade else "lost with their node"
         reason = f"its lists were {what}; they had {count} elements, and have {len(rows)} now"
-        return replace(end, state=State.FAILED, reason=reason, rows=None)
+        return with_outcome(replace(end, state=State.FAILED, rows=None), Outcome(Cause.VALUE_UNAVAILABLE, reason))
     return replace(end, rows=None, new_rows=rows)
 
 
@@ -62,11 +79,11 @@ def out_of_memory_entry(end: TaskEnded, fold: DagRun, nodes: Sequence[Amounts]) 
     spec, peak_bytes = fold.tasks.shapes[end.task], end.usage.peak_bytes if end.usage else 0
     needs = fold.needs.of(end.task, spec)
     more = with_more_memory(needs, peak_bytes, nodes)
-    summary, newline, rest = end.reason.partition("\n")
+    outcome = replace(read_outcome(end), cause=Cause.OUT_OF_MEMORY)
     if more and not spec.at_most_once and fold.needs.raises[end.task] < MAX_RAISES:
-        reason = f"{summary}; it gets {memory_option(amounts_of(more)[MEMORY])} now{newline}{rest}"
-        return replace(end, retry=True, needs=more, reason=reason)
-    return replace(end, reason=f"{summary}; {memory_advice(more)}{newline}{rest}")
+        summary = f"{outcome.summary}; it gets {memory_option(amounts_of(more)[MEMORY])} now"
+        return with_outcome(replace(end, retry=True, needs=more), outcome.with_summary(summary))
+    return with_outcome(end, outcome.with_summary(f"{outcome.summary}; {memory_advice(more)}"))
 
 
 def _with_inputs(end: TaskEnded, report: Finished, fold: DagRun, count: int) -> TaskEnded:
@@ -85,17 +102,17 @@ def lost_entry(
     """The log entry for an attempt that was lost on the node of that name. With the `needs` of the next one, it was
     cut, and does not count."""
     spec, reason = fold.tasks[attempt.task], f"attempt {attempt.attempt} on node {node} was lost: {why}"
-    state, retry = State.LOST, True
+    end, cause = TaskEnded(attempt.task, attempt.attempt, State.LOST, node=node, retry=True), Cause.NODE_LOST
     if spec.at_most_once:
-        state, retry, reason = State.FAILED, False, f"{reason}; it may run at most once"
+        end, reason = replace(end, state=State.FAILED, retry=False), f"{reason}; it may run at most once"
     elif needs:
         reason = f"{reason}; the next one gets {amount_text(DURATION, amounts_of(needs)[DURATION])}"
-        return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=True, needs=needs)
+        end, cause = replace(end, needs=needs), Cause.PREEMPTED
     elif is_excused:
-        return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=True, is_excused=True)
+        end = replace(end, is_excused=True)
     elif fold.losses[attempt.task] + 1 >= max_losses:
-        state, retry, reason = State.FAILED, False, f"{reason}; this has happened {max_losses} times"
-    return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=retry)
+        end, reason = replace(end, state=State.FAILED, retry=False), f"{reason}; this has happened {max_losses} times"
+    return with_outcome(end, Outcome(cause, reason))
 
 
 def interrupted_entry(attempt: Attempt, fold: DagRun, node: str) -> TaskEnded:
@@ -104,9 +121,12 @@ def interrupted_entry(attempt: Attempt, fold: DagRun, node: str) -> TaskEnded:
     reason, count = f"attempt {attempt.attempt} was interrupted, because node {node} ends", fold.resumes[task] + 1
     if count > allowed:
         reason = f"{reason}; it has used up resumes={allowed}; if its checkpoints advance, retry the run"
-        return TaskEnded(task, attempt.attempt, State.FAILED, reason=reason, node=node)
+        return with_outcome(
+            TaskEnded(task, attempt.attempt, State.FAILED, node=node), Outcome(Cause.INTERRUPTED, reason)
+        )
     reason = f"{reason}; it goes on in another one (resume {count} of {allowed})"
-    return TaskEnded(task, attempt.attempt, State.LOST, reason=reason, node=node, retry=True, is_interrupted=True)
+    end = TaskEnded(task, attempt.attempt, State.LOST, node=node, retry=True)
+    return with_outcome(end, Outcome(Cause.INTERRUPTED, reason))
 
 
 def returned_entry(
@@ -117,18 +137,19 @@ def returned_entry(
     task, number = attempt.task, attempt.attempt
     if fold.is_halted(task) or not lacks:
         state = State.CANCELLED if fold.stop is Stop.CANCEL else State.QUEUED
-        return TaskEnded(task, number, state, retry=True), ()
+        return with_outcome(TaskEnded(task, number, state, retry=True), _RETURNED), ()
     rerun = tasks_to_recompute(fold, task, lacks) if fold.stop is Stop.NONE else ()
     exhausted = [fold.tasks[each].name for each in rerun if fold.losses[each] + 1 >= max_losses]
     if exhausted:
         reason = f"the result of task {exhausted[0]!r} was lost with its node; this has happened {max_losses} times"
-        return TaskEnded(task, number, State.FAILED, reason=reason), ()
+        return with_outcome(TaskEnded(task, number, State.FAILED), Outcome(Cause.VALUE_UNAVAILABLE, reason)), ()
     if rerun:
-        return TaskEnded(task, number, State.QUEUED, retry=True), rerun
+        return with_outcome(TaskEnded(task, number, State.QUEUED, retry=True), _RETURNED), rerun
     # Either it was created again in the meantime, or the store has lost it and will not have it next time.
     reason = f"its input {lacks[0]!r} cannot be read: no node has it, nor has the store"
     retry = fold.losses[task] + 1 < max_losses
-    return TaskEnded(task, number, State.LOST if retry else State.FAILED, reason=reason, retry=retry), ()
+    end = TaskEnded(task, number, State.LOST if retry else State.FAILED, retry=retry)
+    return with_outcome(end, Outcome(Cause.VALUE_UNAVAILABLE, reason)), ()
 
 
 def retry_wait_s(spec: TaskSpec, failures: int) -> float:

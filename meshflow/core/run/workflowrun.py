@@ -17,11 +17,13 @@ from collections.abc import Container, Iterable
 from typing import assert_never
 
 from meshflow.core.run.dag_requests import DagRequests
-from meshflow.core.run.notes import REPEATED_DAGS, merged, with_notes
-from meshflow.core.run.outcome import is_more_severe
+from meshflow.core.run.notes import merged
+from meshflow.core.run.outcome import is_more_severe, run_ended
 from meshflow.ids import dag_run_name
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.keys import run_of
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import PLAIN, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,
@@ -55,7 +57,9 @@ class WorkflowRun:
         self.ends: dict[str, DagEnded] = {}
         self.stop = Stop.NONE
         self.end_state = State.COMPLETED
-        self.reason = self._notes = ""
+        self.outcome = PLAIN
+        """Why the run ends in `end_state`."""
+        self._notes: tuple[Note, ...] = ()
         self.ended: State | None = None
         self._open: dict[str, None] = {}
         self._requests = DagRequests()
@@ -84,9 +88,9 @@ class WorkflowRun:
         completes = self.is_last(name) and self.stop is Stop.NONE and self.end_state is State.COMPLETED
         return completes and self.spec.clear_data_store
 
-    def outcome(self) -> tuple[State, str]:
-        """The final state the run has, or would have if it ended now, and the reason."""
-        return self.end_state, with_notes(self.reason, self._notes)
+    def final_entry(self) -> RunEnded:
+        """The state and the outcome that the run has, or would have if it ended now."""
+        return run_ended(self.end_state, self.outcome, self._notes)
 
     def queue_of(self, name: str) -> str:
         """The queue of the dag run `name`."""
@@ -142,17 +146,17 @@ class WorkflowRun:
                     self.dags[name] = entry
                     self._open[name] = None
                     if entry.may_repeat:
-                        self._notes = merged(self._notes, REPEATED_DAGS.note(repr(dag)))
+                        self._notes = merged(self._notes, [Note(Topic.REPEATED_DAGS, repr(dag))])
             case DagEnded(name=name):
                 if name in self._open:
                     del self._open[name]
-                    self.ends[name], self._notes = entry, merged(self._notes, entry.reason)
+                    self.ends[name], self._notes = entry, merged(self._notes, read_outcome(entry).notes)
                     # A run that starts a dag for each event may take days, so the data of each dag must not stay.
                     self.dags[name] = replace(self.dags[name], data=None)
-            case StopAsked(stop=stop, state=state, reason=reason):
-                self._ask_stop(stop, state, reason)
-            case RunEnded(state=state, reason=reason):
-                self.ended, self.end_state, self.reason = state, state, reason
+            case StopAsked(stop=stop, state=state):
+                self._ask_stop(stop, state, read_outcome(entry))
+            case RunEnded(state=state):
+                self.ended, self.end_state, self.outcome = state, state, read_outcome(entry)
             case Claimed() | Noted() | DagRefused() | TasksQueued() | ValuesLost():
                 pass
             case TaskStarted() | TaskEnded() | PackStarted() | PackEnded():  # Only logs of dag runs have these.
@@ -160,8 +164,8 @@ class WorkflowRun:
             case _:
                 assert_never(entry)
 
-    def _ask_stop(self, stop: Stop, state: State, reason: str) -> None:
+    def _ask_stop(self, stop: Stop, state: State, outcome: Outcome) -> None:
         if self.stop is not Stop.CANCEL and stop is not Stop.NONE:
             self.stop = stop
         if is_more_severe(state, self.end_state):
-            self.end_state, self.reason = state, reason
+            self.end_state, self.outcome = state, outcome

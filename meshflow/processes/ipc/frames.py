@@ -21,6 +21,7 @@ from meshflow.errors import PeerError
 from meshflow.protocol import records
 from meshflow.protocol.fields import from_plain, register
 from meshflow.protocol.jobs import Job
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
@@ -68,7 +69,8 @@ class TaskEnded(Struct):
     state: State
     value: bytes
     limit: tuple[str, ...] | None
-    reason: str
+    outcome: Outcome | None
+    """None stands for `PLAIN`."""
     started_at: float
     ended_at: float
     """The wall clock time at the end."""
@@ -85,9 +87,7 @@ class TaskEnded(Struct):
     dependencies: bytes = b""
     labels: str = ""
     needs: str = ""
-    is_out_of_memory: bool = False
     kept: tuple[records.TaskEnded, ...] = ()
-    is_unloadable: bool = False
     length: int = 0
     error: bytes = b""
     links: records.Links | None = None

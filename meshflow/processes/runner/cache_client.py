@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
-from meshflow.core.run.notes import VERSIONS
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
 from meshflow.dependencies.check import View, first_change, own_view
 from meshflow.dependencies.observer import observer
@@ -27,7 +26,9 @@ from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
-from meshflow.protocol.records import CACHED, Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
+from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import Answer, GetBlob, GetField, PutBlob
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
@@ -40,11 +41,11 @@ _KEY_KINDS = (Kind.INPUT, Kind.INPUTS)
 """The key of a step has its input files."""
 
 
-class Outcome(Struct):
-    """The outcome of an attempt."""
+class AttemptEnd(Struct):
+    """All that an attempt has produced."""
 
     state: State
-    reason: str
+    outcome: Outcome
     value: bytes | MemoryFile
     limit: tuple[str, ...] | None
     rows: tuple[Value, ...] | None = None
@@ -61,10 +62,8 @@ class Outcome(Struct):
     labels: str = ""
     """A line for each of the rows."""
     needs: str = ""
-    is_out_of_memory: bool = False
     kept: tuple[TaskEnded, ...] = ()
     """As in `Finished`."""
-    is_unloadable: bool = False
     length: int = 0
     error: bytes = b""
     links: Links | None = None
@@ -83,7 +82,7 @@ class CacheEntry:
         self._client, self._job, self._task, self._inputs = client, job, task, inputs
         self._keys = [*dict.fromkeys(f"task/{digest_of(each)}" for each in keys)]
 
-    def find(self, data: MultiTaskData) -> Outcome | None:
+    def find(self, data: MultiTaskData) -> AttemptEnd | None:
         """The kept result, after its saved files were put into their places. None if there is none that still holds, or
         it is unavailable now."""
         with suppress(MeshflowError, OSError):
@@ -101,8 +100,8 @@ class CacheEntry:
                 return None
             reads = [each for each in observer.events if each.kind is Kind.GET]
             record = encode_record(list(dict.fromkeys([*recorded, *self._inputs, *reads])))
-            reason = f"{CACHED}: from run {workflow_of(cached.attempt.run)}"
-            return Outcome(cached.state, reason, _own(self._task, data, value), cached.limit, dependencies=record)
+            outcome = Outcome(Cause.CACHED, f"cached: from run {workflow_of(cached.attempt.run)}")
+            return AttemptEnd(cached.state, outcome, _own(self._task, data, value), cached.limit, dependencies=record)
         return None
 
     def _stored(self) -> bytes | None:
@@ -118,16 +117,16 @@ class CacheEntry:
             return found
         return None
 
-    def save(self, outcome: Outcome) -> None:
+    def save(self, ended: AttemptEnd) -> None:
         """Store the result of the attempt, if it may be kept."""
-        recorded = dependencies.decode(outcome.dependencies).dependencies
-        if not self._keys or not may_be_kept(self._client, outcome, recorded, self._inputs):
+        recorded = dependencies.decode(ended.dependencies).dependencies
+        if not self._keys or not may_be_kept(self._client, ended, recorded, self._inputs):
             return
-        key, value = self._keys[0], outcome.value
-        header = Finished(self._job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
-        header = replace(header, dependencies=outcome.dependencies)
+        key, value = self._keys[0], ended.value
+        header = Finished(self._job.attempt, ended.state, Value(), ended.limit, "", 0.0, 0.0)
+        header = replace(header, dependencies=ended.dependencies)
         with suppress(MeshflowError, OSError):
-            if len(value) + len(outcome.dependencies) <= MAX_RESULT_BYTES - MARGIN_BYTES:
+            if len(value) + len(ended.dependencies) <= MAX_RESULT_BYTES - MARGIN_BYTES:
                 whole = Value(value.flatten() if isinstance(value, MemoryFile) else value)
                 self._client.save_cached(key, wire.encode(replace(header, value=whole)))
             else:
@@ -152,29 +151,29 @@ def entry_for(
 
 
 def may_be_kept(
-    client: TaskClient, outcome: Outcome, recorded: Sequence[Dependency], inputs: Iterable[Dependency]
+    client: TaskClient, ended: AttemptEnd, recorded: Sequence[Dependency], inputs: Iterable[Dependency]
 ) -> bool:
     """Whether the attempt has completed, has not changed its run, and has had the input files of its key."""
     by_name = {each.name: each for each in inputs}
     return (
-        outcome.state is State.COMPLETED
+        ended.state is State.COMPLETED
         and not client.has_effects
         and not any(each.kind is Kind.UNKNOWN for each in recorded)
         and all(by_name.get(each.name) == each for each in key_inputs(recorded))
     )
 
 
-def version_notes(recorded: Iterable[Dependency]) -> str:
+def version_notes(recorded: Iterable[Dependency]) -> list[Note]:
     """The notes for a kept result with this record."""
     with observer.paused():
-        return "".join(map(VERSIONS.note, observer.versions.differences(recorded).values()))
+        return [Note(Topic.VERSIONS, each) for each in observer.versions.differences(recorded).values()]
 
 
-def with_versions(kept: Outcome | None, job: DagJob) -> Outcome | None:
+def with_versions(kept: AttemptEnd | None, job: DagJob) -> AttemptEnd | None:
     """A kept result with the notes on its versions; None if it must be made again for them."""
     if kept is None or not (notes := version_notes(dependencies.decode(kept.dependencies).dependencies)):
         return kept
-    return None if OTHER_VERSIONS in job.forced else replace(kept, reason=kept.reason + notes)
+    return None if OTHER_VERSIONS in job.forced else replace(kept, outcome=kept.outcome.with_notes(notes))
 
 
 def view_of(client: TaskClient, job: DagJob, task: BaseTask, read: Callable[[str], Answer] | None = None) -> View:
@@ -206,7 +205,7 @@ def _restore_files(recorded: Iterable[Dependency]) -> bool:
     return restore(saved)
 
 
-def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: MultiTaskData) -> Outcome | None:
+def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: MultiTaskData) -> AttemptEnd | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
     run = workflow_of(job.attempt.run)
     with suppress(Exception):  # A user's __reduce__ may raise anything.
@@ -228,5 +227,5 @@ def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: Mult
         if isinstance(task, Step) and task.has_declared_inputs_only:  # The instance may have another number.
             task.files(data, DataStoreDocument(client.perform, run))
         own = _own(task, data, write_memory_file([value]) if end.value.blob else value)
-        return Outcome(end.state, end.reason, own, end.limit, dependencies=end.dependencies)
+        return AttemptEnd(end.state, read_outcome(end), own, end.limit, dependencies=end.dependencies)
     return None

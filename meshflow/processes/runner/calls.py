@@ -19,9 +19,10 @@ from meshflow.core.worker.pace import BYTES_PER_S
 from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_current_folder
 from meshflow.packing.references import ChainedArguments, load_references
 from meshflow.pickling.buffers import from_remainder, pack, unpack
-from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.protocol.jobs import BatchJob
+from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import State
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile, write_memory_file
@@ -79,7 +80,7 @@ class Callees:
         files: Mapping[str, MemoryFile],
         number: int,
         cells: "list[int] | memoryview[int]",
-    ) -> Outcome:
+    ) -> AttemptEnd:
         """Make the calls of a job. The first time, the node sends the code of their function, too. A large result ends
         the batch, and is in a file.
 
@@ -104,9 +105,9 @@ class Callees:
         *earlier, last = callee.run(calls, number, cells, max_bytes=max_bytes)
         self._folder_check.end()
         if not isinstance(last, bytes | MemoryFile) or not 0 < max_bytes < len(last):
-            return Outcome(State.COMPLETED, "", pack_flat([*earlier, last]), None)
+            return AttemptEnd(State.COMPLETED, PLAIN, pack_flat([*earlier, last]), None)
         file = write_memory_file([last]) if isinstance(last, bytes) else last
-        return Outcome(State.COMPLETED, "", file, None, earlier_results=pack_flat(earlier))
+        return AttemptEnd(State.COMPLETED, PLAIN, file, None, earlier_results=pack_flat(earlier))
 
     def of_client(self, digest: str, code: bytes | None, data: Data | None = None) -> Callee:
         """A function from a client. The first time in a lease, the client sends its code, too."""

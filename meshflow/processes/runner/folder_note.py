@@ -10,23 +10,21 @@ from types import FrameType
 from typing import Any
 
 from meshflow.core.run import notes
-from meshflow.core.run.outcome import with_note
 from meshflow.dependencies import frames
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.paths import WORKING_FOLDER
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.packing.calls import remote_folder_of
-from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec
-from meshflow.protocol.records import State
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
-from meshflow.protocol.structs import replace
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
-"""The first line of a failure for which a missing file may be the cause."""
+"""The `foreign_text` of a failure for which a missing file may be the cause."""
 _NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
 """One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
@@ -100,36 +98,32 @@ class FolderCheck:
         """The last run that was asked for, and the folder of its user."""
 
     def apply(
-        self, outcome: Outcome, chosen: str, run: RunId, ask: Callable[[Request], Answer], *, is_staged: bool = False
+        self, ended: AttemptEnd, chosen: str, run: RunId, ask: Callable[[Request], Answer], *, error_text: str = ""
     ) -> Outcome:
         """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any.
-        `is_staged`: it has worked in a folder of its own, to which the paths in its error refer."""
-        summary = outcome.reason.partition("\n")[0].partition("(command: ")[0]  # Its words are not what was missed.
-        may_miss = outcome.state is State.FAILED and not is_staged and _MISSING.search(summary)
-        if may_miss and WORKING_FOLDER in summary:
-            return replace(outcome, reason=with_note(outcome.reason, _OF_EARLIER_STEP))
-        found = decode(outcome.dependencies).dependencies if may_have(outcome.dependencies, Kind.CWD) else ()
+        `error_text` is the `foreign_text` of its failure, if the paths in that text refer to this folder."""
+        outcome = ended.outcome
+        may_miss = error_text and (outcome.cause is Cause.COMMAND_FAILED or _MISSING.search(error_text))
+        if may_miss and WORKING_FOLDER in error_text:
+            return outcome.with_remark(_OF_EARLIER_STEP)
+        found = decode(ended.dependencies).dependencies if may_have(ended.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.
-            is_relative = _NO_RELATIVE_FILE.match(summary)
-            return (
-                replace(outcome, reason=with_note(outcome.reason, f"relative paths start at {chosen}"))
-                if is_relative
-                else outcome
-            )
+            is_relative = _NO_RELATIVE_FILE.match(error_text)
+            return outcome.with_remark(f"relative paths start at {chosen}") if is_relative else outcome
         users = (uses or may_miss) and (chosen or self._folder_of(run, ask))
         if not users or os.path.realpath(users) == self._folder:
             return outcome
         is_used = uses - {POSSIBLE} or (uses and any(self._leads_astray(each.name, users) for each in found))
-        words = _RELATIVE.findall(summary) if may_miss else ()
+        words = _RELATIVE.findall(error_text) if may_miss else ()
         if (
             not is_used
-            and not _NO_RELATIVE_FILE.match(summary)
+            and not _NO_RELATIVE_FILE.match(error_text)
             and not any(self._is_only_in(users, word) for word in words)
         ):
             return outcome
-        reason = with_note(outcome.reason, f"relative paths start at {self._folder}") if may_miss else outcome.reason
-        return replace(outcome, reason=reason + notes.FOLDER.note(_both(self._folder, users)))
+        outcome = outcome.with_remark(f"relative paths start at {self._folder}") if may_miss else outcome
+        return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
     def _leads_astray(self, path: str, users: str) -> bool:
         """Whether an absolute path may have been made from the current folder."""

@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import sys
 from contextlib import suppress
 
@@ -9,13 +10,14 @@ from meshflow.interpreter import process_environment
 from meshflow.models import job_needs
 from meshflow.protocol.resources import CPUS, amounts_of, devices_of
 from meshflow.system import host_resources
+from meshflow.system.error_analysis import KilledAtLimit, exit_error, foreign_text, program_of
 from meshflow.system.out_of_memory import OomKills
 
 oom_kills: OomKills | None = None
 """Those that the fork server counts."""
 
 _KILLED = r"\b(?:code|status) (?:137|-9)\b|SIGKILL|BrokenProcessPool|TerminatedWorkerError"
-"""How errors say that a child process was killed."""
+"""How libraries and programs say that a child process was killed."""
 
 
 def apply(needs: str) -> None:
@@ -34,8 +36,11 @@ def apply(needs: str) -> None:
             threadpool_limits(cpus)
 
 
-def is_out_of_memory(reason: str) -> bool:
-    """Whether a task has failed with this reason because the kernel has killed one of its programs for lack of memory.
-    The exit code alone does not tell. A container at its own limit would not get more."""
-    is_killed = re.search(_KILLED, reason.partition("\n")[0]) is not None
-    return is_killed and oom_kills is not None and oom_kills.take() and "memory limit" not in reason
+def is_out_of_memory(exc: BaseException) -> bool:
+    """Whether a task has raised this because the kernel has killed one of its programs for lack of memory. The exit
+    code alone does not tell. A container at its own limit would not get more."""
+    program = program_of(exc)
+    is_killed = program is not None and exit_error(program.code).signal == signal.SIGKILL
+    is_killed = is_killed or re.search(_KILLED, foreign_text(exc)) is not None
+    is_at_limit = program is not None and isinstance(program.code, KilledAtLimit)
+    return is_killed and oom_kills is not None and oom_kills.take() and not is_at_limit

@@ -8,9 +8,10 @@ from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
-from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
@@ -56,7 +57,7 @@ def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> 
     task.bind_instance(job.name, row_data(job.row, files), elements)
 
 
-def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tuple[Outcome, Split | None]:
+def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tuple[AttemptEnd, Split | None]:
     """Split the lists of a mapped task. Without the second result, the job is given back until all rows are known.
 
     Raises the exceptions of `Mappable.rows` and `dump_rows`.
@@ -70,16 +71,18 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     try:
         split = task._split(input_of(job, job.name, files), counts, numbers)
     except RowsUnknown:
-        return Outcome(State.QUEUED, "", b"", None, links={}), None
+        return AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, links={}), None
     needs = RowNeeds(f"task {task.name!r}", task.job_options.timeout, task.job_need_functions)
     lines = "\n".join([needs.of(*row) or " " for row in split.rows]) if task.job_need_functions else ""
     result = empty_map_result()
     if task._foretells:
         result[FORESIGHT_KEY] = split.foresight
     rows, file = _dump(task, split.rows, job, files)
-    outcome = Outcome(State.COMPLETED, f"{len(rows)} rows", dump_inline(result), None, rows, rows_file=file)
+    ended = AttemptEnd(
+        State.COMPLETED, Outcome(Cause.NONE, f"{len(rows)} rows"), dump_inline(result), None, rows, rows_file=file
+    )
     labels, inputs = "\n".join(labels_of(split.columns)), pack_inputs(split.columns)
-    return replace(outcome, labels=labels, inputs=inputs, needs=lines, links=split.links), split
+    return replace(ended, labels=labels, inputs=inputs, needs=lines, links=split.links), split
 
 
 def _dump(

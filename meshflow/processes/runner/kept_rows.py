@@ -19,10 +19,11 @@ from meshflow.pickling import random_streams
 from meshflow.processes.runner.cache_client import version_notes, view_of
 from meshflow.processes.runner.inputs import input_of
 from meshflow.processes.runner.node_link import TaskClient
-from meshflow.processes.runner.receipt_entry import outcome_of
+from meshflow.processes.runner.receipt_entry import cached_end
 from meshflow.protocol.dependencies import TRACE, get_dependency
 from meshflow.protocol.graph import instance_name
 from meshflow.protocol.jobs import TaskJob
+from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.records import TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetField, Request
 from meshflow.protocol.structs import replace
@@ -102,11 +103,11 @@ class _Finder:
             verdict = receipt.check(self._view)
             if verdict.receipt is None or verdict.result is None or not receipt.is_current(verdict):
                 return None
-            kept = outcome_of(step, data, receipt, verdict, used)
+            kept = cached_end(step, data, receipt, verdict, used)
         if type(kept.value) is not bytes:
             return None
-        reason = kept.reason + version_notes(verdict.receipt.versions)
-        fields = kept.state, Value(kept.value, size_bytes=len(kept.value)), kept.limit, reason
-        return TaskEnded(
+        fields = kept.state, Value(kept.value, size_bytes=len(kept.value)), kept.limit, ""
+        end = TaskEnded(
             index, 1, *fields, started_at, time.time(), dependencies=kept.dependencies, temporary=kept.temporary
         )
+        return with_outcome(end, kept.outcome.with_notes(version_notes(verdict.receipt.versions)))

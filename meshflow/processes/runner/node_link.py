@@ -55,6 +55,7 @@ from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
@@ -160,8 +161,6 @@ class NodeLink:
 
     def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
-        if ended.state is State.FAILED and (note := importer.failure_hint(ended.reason)):
-            ended = replace(ended, reason=f"{ended.reason}\n{note}")
         if value is not None:
             try:
                 packet_queue.send(self._jobs, ended.number, b"", (value.fileno,))
@@ -170,7 +169,8 @@ class NodeLink:
                 if ended.rows is None:
                     ended = replace(ended, value=value.flatten())
                 else:
-                    ended = replace(ended, state=State.FAILED, rows=None, reason=f"its rows cannot be kept: {problem}")
+                    outcome = Outcome(Cause.VALUE_UNAVAILABLE, f"its rows cannot be kept: {problem}")
+                    ended = replace(ended, state=State.FAILED, rows=None, outcome=outcome)
         with self._lock:
             self._number = 0
             self._send(ended)

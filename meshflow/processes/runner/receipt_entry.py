@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 
-from meshflow.core.run import notes
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import encode_record
 from meshflow.errors import MeshflowError
@@ -18,12 +17,13 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.datasets import dump_data, load_data
-from meshflow.processes.runner.cache_client import CacheEntry, Outcome, key_inputs, may_be_kept, view_of
+from meshflow.processes.runner.cache_client import AttemptEnd, CacheEntry, key_inputs, may_be_kept, view_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import DagJob
-from meshflow.protocol.records import CACHED, State
+from meshflow.protocol.outcomes import Cause, Outcome, Topic
+from meshflow.protocol.records import State
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
 from meshflow.tasks.temporary_files import made_by
@@ -59,7 +59,7 @@ class ReceiptEntry:
         with suppress(MeshflowError), observer.paused():
             replaced = [key for key, sha256 in self._edited.items() if receipt.storage.checksum(key) != sha256]
             if places := [f"{key} is now {version_key(self._edited[key])}" for key in replaced]:
-                remarks.tell(notes.EDITED, self._step.name, format_keys(places, 3))
+                remarks.tell(Topic.EDITED, self._step.name, format_keys(places, 3))
 
     @cached_property
     def _in_store(self) -> CacheEntry:
@@ -67,7 +67,7 @@ class ReceiptEntry:
         keys = zip(self._fingerprints, self._receipt.keys, strict=True)
         return CacheEntry(self._client, self._job, self._step, keys, self._inputs)
 
-    def find(self, data: MultiTaskData) -> Outcome | None:
+    def find(self, data: MultiTaskData) -> AttemptEnd | None:
         """As `CacheEntry.find`."""
         receipt = self._receipt
         if receipt is None or receipt.is_new:
@@ -82,40 +82,39 @@ class ReceiptEntry:
                     return self._in_store.find(data)
                 if receipt.use(verdict):
                     self._tell_edits(receipt)
-                    return outcome_of(self._step, data, receipt, verdict, [*self._inputs, *reads])
+                    return cached_end(self._step, data, receipt, verdict, [*self._inputs, *reads])
         return None
 
-    def save(self, outcome: Outcome) -> None:
+    def save(self, ended: AttemptEnd) -> None:
         """Write the receipt of the attempt, if its result may be kept."""
         if self._receipt is not None and self._edited:
             self._tell_edits(self._receipt)
-        recorded = dependencies.decode(outcome.dependencies).dependencies
-        if self._receipt is None or not may_be_kept(self._client, outcome, recorded, self._inputs):
+        recorded = dependencies.decode(ended.dependencies).dependencies
+        if self._receipt is None or not may_be_kept(self._client, ended, recorded, self._inputs):
             return
         try:
-            values, outputs = self._step.own_result(lambda: load_data(outcome.value))
-            result = Result(values, outcome.limit, outputs)
+            values, outputs = self._step.own_result(lambda: load_data(ended.value))
+            result = Result(values, ended.limit, outputs)
             if self._receipt.save(result, recorded, f"from run {workflow_of(self._job.attempt.run)}"):
                 return
         except Exception as problem:  # The result must not be lost.
             if self._receipt.has_named_outputs:
                 _log.warning("task %r will run again, because it has no receipt: %s", self._step.name, problem)
-        self._in_store.save(outcome)
+        self._in_store.save(ended)
 
 
-def outcome_of(
+def cached_end(
     step: Step, data: MultiTaskData, receipt: StepReceipt, verdict: Verdict, used: Iterable[Dependency]
-) -> Outcome:
+) -> AttemptEnd:
     """That of a step whose receipt holds and has its result. `used` is what was read to find it."""
     assert verdict.receipt is not None
     assert verdict.result is not None
     value = dump_data(step.result_with(data, verdict.result.values, verdict.result.outputs))
     record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *used])])
     temporary = made_by(step, verdict.absent) if step._temporary or verdict.absent else None
-    reason = f"{CACHED}: {verdict.receipt.origin}"
-    return Outcome(
+    return AttemptEnd(
         State.COMPLETED,
-        reason,
+        Outcome(Cause.CACHED, f"cached: {verdict.receipt.origin}"),
         value,
         verdict.result.limit,
         dependencies=record,

@@ -19,11 +19,8 @@ import select
 import socket
 import sys
 import time
-import traceback
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
-from types import TracebackType
 from typing import TYPE_CHECKING, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
@@ -33,11 +30,9 @@ import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.tracing import NoTracer
-from meshflow.errors import MeshflowError, StopTask
+from meshflow.errors import StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter import misfit
-from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models import task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import JobOptions
@@ -47,7 +42,6 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
-from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, random_streams
 from meshflow.pickling.error_copies import pickle_for_log
 from meshflow.pickling.file_pool import reopen
@@ -55,8 +49,9 @@ from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.runner import cache_client, calls, exit, grant, limited, termination
-from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.calls import Callees
+from meshflow.processes.runner.failures import failure_outcome, format_message
 from meshflow.processes.runner.folder_note import FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
@@ -77,10 +72,12 @@ from meshflow.protocol.jobs import (
     SingleJob,
     TaskJob,
 )
+from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
 from meshflow.protocol.records import State, Temporary, Value
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.system import process_group, process_tree
+from meshflow.system.error_analysis import foreign_text
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
@@ -95,11 +92,6 @@ from meshflow.volumes.working_folder import spare
 if TYPE_CHECKING:
     from meshflow.processes.runner.receipt_entry import ReceiptEntry
 
-_MAX_REASON_CHARS = 16 * 1024
-"""The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
-stored in the log."""
-_MAX_MESSAGE_CHARS = 1024
-
 _MAX_CHAIN_S = 1.0
 """No task of a chain starts later than this after the first one. If the process was stopped, its node may count as dead
 (`membership_settings.py`: never earlier than this), so the tasks run elsewhere."""
@@ -108,18 +100,15 @@ _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
 
-_OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
-"""The modules whose frames are left out at the top of a traceback."""
-
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
-_MUST_RUN = Outcome(State.QUEUED, "", b"", None, temporary=Temporary())
+_MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())
 """That of a probe."""
 
 _Files = dict[str, MemoryFile]
 """The large values of a job, by the keys of their blobs."""
 
-_End = tuple[Outcome, float, float, bool]
+_End = tuple[AttemptEnd, float, float, bool]
 """An outcome, its start and its end, and whether the process can take no further job."""
 
 is_task_process = False
@@ -212,7 +201,7 @@ class TaskRunner:
         tracing.install()
         plain = self._attempt
 
-        def traced(task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
+        def traced(task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> AttemptEnd:
             with tracing.within_attempt(job, name):
                 return plain(task, job, name, number, files)
 
@@ -303,8 +292,8 @@ class TaskRunner:
         """Run the tasks of a pack. They differ only in their names, so one job serves for all."""
         job, run, complete = pack.single(0), self._run, self._link.complete
         for number, name in self._each_task(first, pack):
-            outcome, started_at, ended_at, is_last = end = run(job, name, number, {})
-            if not is_last and (value := _plain_value(outcome)) is not None:
+            ended, started_at, ended_at, is_last = end = run(job, name, number, {})
+            if not is_last and (value := _plain_value(ended)) is not None:
                 complete(value, started_at, ended_at)
             elif self._report(number, end):
                 return True
@@ -316,10 +305,10 @@ class TaskRunner:
         job, last = chain.single(0), first + len(chain.more)
         began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
         for number, name in self._each_task(first, chain):
-            outcome, started_at, ended_at, is_last = end = self._run(job, name, number, {})
-            value = None if is_last else _plain_value(outcome)
+            ended, started_at, ended_at, is_last = end = self._run(job, name, number, {})
+            value = None if is_last else _plain_value(ended)
             may_continue = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
-            is_plain = may_continue if number < last else not outcome.length  # A map may wait for this list.
+            is_plain = may_continue if number < last else not ended.length  # A map may wait for this list.
             if value is None or not is_plain:
                 if number < last:
                     self._link.refuse(number + 1)  # The node must know this before it learns of the end.
@@ -346,69 +335,65 @@ class TaskRunner:
 
     # --- calls ---
 
-    def _run_calls(self, body: Callable[[], Outcome]) -> _End:
+    def _run_calls(self, body: Callable[[], AttemptEnd]) -> _End:
         """Run a batch or a lease. Calls may use the state that other calls of their program have left, as in a pool of
         processes."""
         started_at = time.time()
         try:
-            outcome = body()
+            ended = body()
         except BaseException as exc:
-            outcome = self._failure(exc)
+            ended = self._failure(exc)
         ended_at = time.time()
-        return outcome, started_at, ended_at, self._clean_up(ended_at - started_at)
+        return ended, started_at, ended_at, self._clean_up(ended_at - started_at)
 
-    def _lease(self, job: LeaseJob) -> Outcome:
+    def _lease(self, job: LeaseJob) -> AttemptEnd:
         calls.serve(job.socket, job.attempt.task, self._callees, self._state.restore)
-        return Outcome(_COMPLETED, "", b"", None)
+        return AttemptEnd(_COMPLETED, PLAIN, b"", None)
 
     # --- tasks ---
 
     def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
         """Run the task `name` of a job."""
         started_at, self._running, self._is_staged = time.time(), None, False
+        error_text = ""
         try:
             observer.begin()
-            outcome = self._attempt(self._load(job, name, files), job, name, number, files)
+            ended = self._attempt(self._load(job, name, files), job, name, number, files)
         except BaseException as exc:
-            outcome = self._failure(exc)
-            outcome = _MUST_RUN if PROBE in job.forced else outcome  # The real attempt will tell.
-        if (outcome.dependencies or outcome.reason) and (bundle := self._bundles.get(job.payload)) is not None:
+            ended = self._failure(exc)
+            if PROBE in job.forced:
+                ended = _MUST_RUN  # The real attempt will tell.
+            elif not self._is_staged:  # Otherwise the paths in the error refer to the task's own folder.
+                error_text = foreign_text(exc)
+        if (ended.dependencies or error_text) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
             run = workflow_of(job.attempt.run)
-            outcome = self._folder_check.apply(outcome, bundle.folder, run, ask, is_staged=self._is_staged)
+            ended = replace(
+                ended, outcome=self._folder_check.apply(ended, bundle.folder, run, ask, error_text=error_text)
+            )
         if task_notes.pending:
-            outcome = replace(outcome, reason=outcome.reason + task_notes.take())
+            ended = replace(ended, outcome=ended.outcome.with_notes(task_notes.take()))
         ended_at = time.time()
         took_s = ended_at - started_at
         if took_s > BUSY_S:
-            outcome = replace(outcome, usage=self._meter.take(took_s))
+            ended = replace(ended, usage=self._meter.take(took_s))
         is_last = self._clean_up(took_s) or self._taint.is_present()
-        if took_s > _FILES_S or outcome.state is not _COMPLETED:
+        if took_s > _FILES_S or ended.state is not _COMPLETED:
             if importer.active is not None:
                 importer.active.code = ()
             is_last = not self._open_files.release() or is_last
         if spare.folder is not None:
             spare.settle(keep=not is_last and self._link.has_task())
-        return outcome, started_at, ended_at, is_last
+        return ended, started_at, ended_at, is_last
 
-    def _failure(self, exc: BaseException) -> Outcome:
+    def _failure(self, exc: BaseException) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
             raise exc
         observer.record_versions()
-        record, reason = observer.end(), describe(exc)
-        is_short = grant.is_out_of_memory(reason)
-        process_tree.await_sigterm_after(reason)
-        reason = f"ran out of memory: {reason}" if is_short else reason
-        if place := misfit.place():
-            summary, newline, rest = reason.partition("\n")
-            reason = f"{summary} ({place}){newline}{rest}"
-        outcome = Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
-        outcome = replace(outcome, error=pickle_for_log(exc))
-        if self._running is None:
-            return replace(outcome, is_unloadable=misfit.cannot_load(exc))
-        is_of_host = isinstance(exc, NoTracer) or misfit.misses_package(exc)
-        return replace(outcome, is_unloadable=is_of_host and not self._running.at_most_once)
+        record, outcome = observer.end(), failure_outcome(exc, self._running)
+        process_tree.await_sigterm_after(foreign_text(exc))
+        return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=pickle_for_log(exc))
 
     def _clean_up(self, took_s: float) -> bool:
         """Report what the user's code has imported and printed. Returns whether the process can take no further job."""
@@ -432,7 +417,7 @@ class TaskRunner:
         known = (self._codes, self._bundles, self._callees)
         return all(any(digest in each for each in known) for digest in frame.job.payloads)
 
-    def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
+    def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> AttemptEnd:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             return self._split(task, job, number, files)
@@ -463,11 +448,12 @@ class TaskRunner:
         observer.record_versions(() if entry is None else [_python_parts(task)])
         record = observer.end()
         self._has_signalled = client.has_signalled
-        state, reason = _COMPLETED, ""
+        state, outcome = _COMPLETED, PLAIN
         if raised is not None:
-            state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
+            state = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED
+            outcome = Outcome(Cause.RAISED, format_message(raised))
         if trace is not None:
-            reason += trace.report()
+            outcome = outcome.with_notes(trace.report())
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)
@@ -475,22 +461,22 @@ class TaskRunner:
         if isinstance(value, buffers.MovingFile):
             del action, raised
             value = _moved(value)
-        outcome = Outcome(
-            state, reason, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
+        ended = AttemptEnd(
+            state, outcome, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
         )
         is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
         if entry is not None and not is_interrupted:
-            entry.save(outcome)
-        return _with_temporary(outcome, task, job)
+            entry.save(ended)
+        return _with_temporary(ended, task, job)
 
-    def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> Outcome:
-        outcome, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
+    def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:
+        ended, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
         observer.end()
-        if not outcome.rows or not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
-            return outcome
+        if not ended.rows or not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
+            return ended
         from meshflow.processes.runner.kept_rows import kept_rows  # Few tasks need it.
 
-        return replace(outcome, kept=kept_rows(TaskClient(self._link, number), job, task, bundle, outcome.rows))
+        return replace(ended, kept=kept_rows(TaskClient(self._link, number), job, task, bundle, ended.rows))
 
     def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
         digest = job.payload
@@ -512,7 +498,7 @@ class TaskRunner:
 
 def _answer_for(
     client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
-) -> "tuple[Outcome | None, cache_client.CacheEntry | ReceiptEntry | None]":
+) -> "tuple[AttemptEnd | None, cache_client.CacheEntry | ReceiptEntry | None]":
     """The outcome of a task that does not run now, and the place for its result."""
     defined_as, forced = job.mapped if type(job) is InstanceJob else name, job.forced
     is_wanted = not forced or REMAKE in forced or is_asked(task, forced)
@@ -527,7 +513,7 @@ def _answer_for(
     if kept is not None and not is_useless:
         return _with_temporary(kept, task, job), entry
     if not is_wanted:
-        return Outcome(State.SKIPPED, "", b"", None), entry
+        return AttemptEnd(State.SKIPPED, Outcome(Cause.LEFT_OUT), b"", None), entry
     if PROBE in forced:
         store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
         return (
@@ -536,10 +522,10 @@ def _answer_for(
     return None, entry
 
 
-def _with_temporary(outcome: Outcome, task: BaseTask, job: SingleJob) -> Outcome:
-    if isinstance(task, Step) and (task._temporary or REMAKE in job.forced) and outcome.temporary is None:
-        return replace(outcome, temporary=made_by(task))
-    return outcome
+def _with_temporary(ended: AttemptEnd, task: BaseTask, job: SingleJob) -> AttemptEnd:
+    if isinstance(task, Step) and (task._temporary or REMAKE in job.forced) and ended.temporary is None:
+        return replace(ended, temporary=made_by(task))
+    return ended
 
 
 def _entry_for(
@@ -566,53 +552,22 @@ def _python_parts(task: BaseTask) -> dict[str, object]:
     return vars(task) if task._command_reach() is None else {}
 
 
-def _plain_value(outcome: Outcome) -> bytes | None:
+def _plain_value(ended: AttemptEnd) -> bytes | None:
     """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
-    value = outcome.value
+    value = ended.value
     if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
         return None
-    return value if outcome == Outcome(_COMPLETED, "", value, None, length=outcome.length) else None
+    return value if ended == AttemptEnd(_COMPLETED, PLAIN, value, None, length=ended.length) else None
 
 
 def _end_frame(
-    number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
+    number: int, ended: AttemptEnd, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, MemoryFile | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
-    value = outcome.value
-    small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
-    first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
-    more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels, outcome.needs)
-    last = (outcome.is_out_of_memory, outcome.kept, outcome.is_unloadable, outcome.length, outcome.error)
-    return TaskEnded(number, *first, 0, *more, *last, outcome.links, outcome.temporary, outcome.inputs), large
-
-
-def describe(exc: BaseException) -> str:
-    """The reason of a failure: `type: message` on one line, then the traceback, beginning with the first line of the
-    user's code."""
-    message = " ".join(_message(exc).split())
-    summary = f"{type(exc).__name__}: {message}" if message else type(exc).__name__
-    trimmed = _from_user_code(exc.__traceback__)
-    if trimmed is None:
-        return summary
-    with suppress(Exception):  # As above, for the causes of the error.
-        lines = "".join(traceback.TracebackException(type(exc), exc, trimmed).format()).rstrip("\n")
-        lines = hide_passwords(lines)
-        room = _MAX_REASON_CHARS - len(summary) - 1
-        return f"{summary}\n{lines if len(lines) <= room else lines[: room // 2] + ' ... ' + lines[5 - room // 2 :]}"
-    return summary
-
-
-def _message(exc: BaseException) -> str:
-    try:
-        text, half = hide_passwords(str(exc)), _MAX_MESSAGE_CHARS // 2
-        text = text if len(text) <= _MAX_MESSAGE_CHARS else f"{text[:half]} ... {text[5 - half :]}"
-        notes = getattr(exc, "__notes__", ()) if isinstance(exc, MeshflowError) else ()  # These have no traceback.
-        return "; ".join([text, *(hide_passwords(note)[:_MAX_MESSAGE_CHARS] for note in notes[:3])])
-    except Exception as broken:  # The user's __str__ may raise anything.
-        return f"(its text cannot be shown: {type(broken).__name__})"
-
-
-def _from_user_code(trace: TracebackType | None) -> TracebackType | None:
-    while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
-        trace = trace.tb_next
-    return trace
+    value = ended.value
+    small, large = (ended.earlier_results, value) if isinstance(value, MemoryFile) else (value, ended.rows_file)
+    outcome = None if ended.outcome is PLAIN else ended.outcome
+    first = (ended.state, small, ended.limit, outcome, started_at, ended_at, is_last, ended.rows)
+    more = (dict(ended.files or {}), ended.usage, ended.dependencies, ended.labels, ended.needs)
+    last = (ended.kept, ended.length, ended.error)
+    return TaskEnded(number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs), large

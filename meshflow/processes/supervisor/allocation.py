@@ -15,6 +15,8 @@ from meshflow.ids import RunId
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.pool import Pool
 from meshflow.processes.supervisor.task_process import TaskProcess
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.system.error_analysis import classify_error
 
 _TRANSIENT = (
     errno.EMFILE,
@@ -41,7 +43,9 @@ second one only after this time."""
 class Allocator:
     """The jobs, and the processes that run them."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, pool: Pool, refuse: Callable[[Assignment, str], None]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, pool: Pool, refuse: Callable[[Assignment, Outcome], None]
+    ) -> None:
         """`refuse` is called with each job that cannot start, and the reason."""
         self.waiting: deque[Assignment] = deque()
         """The jobs that no process has."""
@@ -75,8 +79,8 @@ class Allocator:
     def requeue(self, recalled: Sequence[Assignment]) -> None:
         """Put recalled jobs at the front of the queue."""
         for each in reversed(recalled):
-            if reason := each.pending_kills.get(each.attempt):
-                self._refuse(each, reason)
+            if outcome := each.pending_kills.get(each.attempt):
+                self._refuse(each, outcome)
             else:
                 self.waiting.appendleft(each)
 
@@ -127,7 +131,8 @@ class Allocator:
                 if self.shortage.note_error(problem):
                     return
                 step = "given the task" if process else "started"
-                self._refuse(assignment, f"the task process could not be {step}: {problem}")
+                summary = f"the task process could not be {step}: {problem}"
+                self._refuse(assignment, Outcome(Cause.CRASHED, summary, error=classify_error(problem)))
             self.waiting.remove(assignment)
 
     def _sole_process(self, run: RunId) -> TaskProcess | None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from meshflow.ids import RunId, is_calls, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob, Job
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
 from meshflow.protocol.resources import CPUS, amounts_of, devices_of, with_devices
 from meshflow.protocol.structs import Struct, field, replace
@@ -38,8 +39,8 @@ class Assignment(Struct, frozen=False, eq=False):
     """The number of its process; 0: it waits for one."""
     stopping: frozenset[Attempt] = frozenset()
     """The attempts that were asked to stop."""
-    pending_kills: Mapping[Attempt, str] = field(default_factory=dict)
-    """The attempts that must end before they start, and the reasons. Other attempts of their pack are running."""
+    pending_kills: Mapping[Attempt, Outcome] = field(default_factory=dict)
+    """The attempts that must end before they start, and their outcomes. Other attempts of their pack are running."""
     death_count: int = 0
     """The number of processes that died when this was their next job, but had not started."""
     started_at: float = 0.0

@@ -22,6 +22,7 @@ from itertools import groupby
 
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
+from meshflow.system.error_analysis import OUTPUT_BYTES
 from meshflow.system.process_tree import unread_bytes
 
 CHUNK_BYTES = 64 * 1024
@@ -52,6 +53,8 @@ class Capture:
         self._emit = emit
         self._attempt: Attempt | None = None
         self._name = ""
+        self.error_tail = b""
+        """The end of what the latest attempt has written to its standard error."""
         self._left_bytes = 0
         """The room that is left for the beginning."""
         self._held: list[_Stream] = []
@@ -74,7 +77,7 @@ class Capture:
 
     def begin(self, attempt: Attempt, name: str, printed_bytes: int = 0) -> None:
         """The following output belongs to `attempt` of the task with this name, after so much on its standard error."""
-        self._attempt, self._name = attempt, name
+        self._attempt, self._name, self.error_tail = attempt, name, b""
         self._left_bytes = self._max_bytes - self._end_bytes
         for stream in self._streams:
             stream.offset, stream.is_cut = printed_bytes if stream.name == "stderr" else 0, False
@@ -123,6 +126,8 @@ class Capture:
         """Add the bytes to the output of the job. Returns their number."""
         if self._attempt is None:
             return len(data)
+        if stream.name == "stderr":
+            self.error_tail = (self.error_tail + data[-OUTPUT_BYTES:])[-OUTPUT_BYTES:]
         beginning, rest = data[: self._left_bytes], data[self._left_bytes :]
         self._left_bytes -= len(beginning)
         stream.data += beginning

@@ -22,16 +22,13 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from meshflow.processes.ipc.fork_requests import COMMAND, FIRST_SERVER, REPORT, Command, Report
 from meshflow.system import out_of_memory, pinned_code, process_tree
 
 if TYPE_CHECKING:
     import asyncio
-
-LOST_WITH_SERVER = "was lost with the process that starts them"
-"""How the end of a task process begins if its fork server has ended."""
 
 _START = """\
 import gc, sys
@@ -61,13 +58,26 @@ _CLOSE_S = 10.0
 earlier."""
 
 
+class ProcessExit(NamedTuple):
+    """How a task process has ended."""
+
+    text: str
+    """For people, for example `was killed by SIGKILL`."""
+    code: int = 0
+    """The exit status, or the negative number of a signal."""
+    refused: OSError | None = None
+    """The error of the host, if the process could not be started."""
+    oom_bytes: int = 0
+    """The peak of the process, if the kernel has killed it for lack of memory."""
+    is_server_lost: bool = False
+    """Whether the process has ended with its fork server."""
+
+
 class LauncherEvents(Protocol):
     """Called for events of task processes. Processes are identified by their numbers."""
 
-    def exited(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
-        """The process and all its child processes are dead, or it could not be started. `end` contains the reason, for
-        example `was killed by SIGKILL`. `refused` is the error of the host if the process could not be started.
-        `oom_bytes` is its peak if the kernel has killed it for lack of memory."""
+    def exited(self, number: int, end: ProcessExit) -> None:
+        """The process and all its child processes are dead, or it could not be started."""
 
 
 class ServerProcess:
@@ -202,7 +212,7 @@ class ServerLink:
             for waiting in [each for each in self._commands if COMMAND.unpack(each[0])[1] == number]:
                 self._commands.remove(waiting)
                 _close(waiting[1])
-                self._loop.call_soon(self._end, number, "was ended before it had started")
+                self._loop.call_soon(self._end, number, ProcessExit("was ended before it had started"))
             return
         self._commands.append((COMMAND.pack(command, number), filenos))
         if len(self._commands) == 1 and self._is_ready:
@@ -289,23 +299,26 @@ class ServerLink:
             case Report.REFUSED:
                 self._refuse(number, (), OSError(detail, os.strerror(detail)))
             case Report.EXITED:
-                self._end(number, process_tree.describe_exit_code(os.waitstatus_to_exitcode(detail)))
+                code = os.waitstatus_to_exitcode(detail)
+                self._end(number, ProcessExit(process_tree.describe_exit_code(code), code))
             case Report.OUT_OF_MEMORY:
-                self._end(number, out_of_memory.describe(detail), oom_bytes=max(1, detail) << 20)
+                self._end(number, ProcessExit(out_of_memory.describe(detail), oom_bytes=max(1, detail) << 20))
 
     def _refuse(self, number: int, filenos: Sequence[int], problem: OSError) -> None:
         _close(filenos)
-        self._end(number, f"could not be started: {problem}", problem)
+        self._end(number, ProcessExit(f"could not be started: {problem}", refused=problem))
 
-    def _end(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
+    def _end(self, number: int, end: ProcessExit) -> None:
         if number in self._pids:
             del self._pids[number]
-            self._events.exited(number, end, refused, oom_bytes)
+            self._events.exited(number, end)
 
     def _lose_server(self) -> None:
         self.drop()
         process_tree.kill_trees(pid for pid in self._pids.values() if pid is not None)
-        end = f"{LOST_WITH_SERVER}, which {self._reap_server()}"
+        end = ProcessExit(
+            f"was lost with the process that starts them, which {self._reap_server()}", is_server_lost=True
+        )
         for number in list(self._pids):
             self._end(number, end)
 

@@ -23,7 +23,7 @@ from meshflow.processes.ipc.fork_requests import Command
 from meshflow.processes.supervisor.assignment import WARM
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
-from meshflow.processes.supervisor.launcher import Launcher, ServerLink
+from meshflow.processes.supervisor.launcher import Launcher, ProcessExit, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.resources import devices_of
@@ -90,10 +90,9 @@ class SupervisorSettings(Struct):
 class PoolEvents(TaskProcessEvents, Protocol):
     """Called for events of task processes, and for their messages."""
 
-    def died(self, process: TaskProcess, end: str, refused: OSError | None) -> None:
-        """The process and all its child processes are dead, or it could not be started. `end` contains the reason, for
-        example `was killed by SIGKILL`. Its earlier messages and output may still arrive. `refused` is the error of the
-        host if the process could not be started."""
+    def died(self, process: TaskProcess, end: ProcessExit) -> None:
+        """The process and all its child processes are dead, or it could not be started. Its earlier messages and
+        output may still arrive."""
 
 
 class Pool:
@@ -288,7 +287,7 @@ class Pool:
                 timer.cancel()
         self._servers.close()
         for number in list(self._processes):
-            self.exited(number, "was killed with its node")
+            self.exited(number, ProcessExit("was killed with its node"))
         for capture in self._orphan_output:
             capture.close()
 
@@ -417,22 +416,22 @@ class Pool:
     def _kill_later(self, process: TaskProcess, grace_s: float) -> None:
         process.timers += [
             self._loop.call_later(grace_s, self._link_of(process).command, Command.KILL, process.number),
-            self._loop.call_later(grace_s + _ABANDON_S, self.exited, process.number, "cannot be killed"),
+            self._loop.call_later(grace_s + _ABANDON_S, self.exited, process.number, ProcessExit("cannot be killed")),
         ]
 
-    def exited(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
+    def exited(self, number: int, end: ProcessExit) -> None:
         """The launcher has reported the end of a process. See `LauncherEvents`."""
         process = self._processes.pop(number, None)
         if process is None:
             return
         del self._links[number]
-        if oom_bytes and not process.end_reason:
-            process.oom_bytes = oom_bytes
+        if end.oom_bytes and not process.kill_outcome:
+            process.oom_bytes = end.oom_bytes
         for timer in process.timers:
             timer.cancel()
         was_retired = process.is_ending and process.head is None
         self.withdraw(process)
-        self._events.died(process, end, refused)
+        self._events.died(process, end)
         process.disconnect()
         if was_retired:
             self._orphan_output = [capture for capture in (*self._orphan_output, process.capture) if capture.is_open]

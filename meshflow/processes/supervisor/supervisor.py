@@ -19,6 +19,7 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from signal import SIGKILL, SIGTERM
 from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
@@ -37,7 +38,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
-from meshflow.processes.supervisor.launcher import LOST_WITH_SERVER
+from meshflow.processes.supervisor.launcher import ProcessExit
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.preparation import Preparation
 from meshflow.processes.supervisor.task_process import TaskProcess
@@ -47,11 +48,14 @@ from meshflow.protocol.client_messages import AskVitals, StoreAnswers, Vitals
 from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.protocol.resources import MEMORY, amounts_of
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
+from meshflow.system.error_analysis import classify_error, exit_error, with_error_output
 from meshflow.system.memory_file import MemoryFile
 
 _DISCONNECT_S = 1.0
@@ -66,7 +70,7 @@ _MAX_DEATHS = 3
 _OUT_OF_MEMORY_S = 0.5
 """The time to clean up for a task that is ended for its memory, which may still grow."""
 
-_NODE_STOPPED = "the node was stopped"
+_NODE_STOPPED = Outcome(Cause.KILLED, "the node was stopped")
 
 _END_STATES = (State.COMPLETED, State.STOPPED, State.ABORTED, State.FAILED, State.QUEUED, State.SKIPPED)
 
@@ -206,13 +210,13 @@ class Supervisor:
         else:
             then(Vitals(ask.number))
 
-    def kill(self, attempt: Attempt, reason: str, grace_s: float, *, with_stack: bool = False) -> None:
+    def kill(self, attempt: Attempt, outcome: Outcome, grace_s: float, *, with_stack: bool = False) -> None:
         """End a task and all processes that it started: SIGTERM, and SIGKILL after `grace_s`. It then finishes as
-        FAILED with `reason`, whatever it does after the signal. For a task that is already being killed, this has no
-        effect. `with_stack`: the reason also says where the task was."""
+        FAILED with `outcome`, whatever it does after the signal. For a task that is already being killed, this has no
+        effect. `with_stack`: the details say where the task was."""
         if process := self._process_of(attempt):
-            if process.end_reason and attempt == self._jobs[attempt].attempt:
-                self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: reason}
+            if process.kill_outcome and attempt == self._jobs[attempt].attempt:
+                self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: outcome}
                 return
             self._pool.suspect_hang(process)
             self._allocator.requeue(self._allocator.settle(process))
@@ -222,10 +226,10 @@ class Supervisor:
         process = self._process_of(attempt)
         if process is None:
             self._allocator.waiting.remove(assignment)
-            assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
+            assignment.pending_kills = {**assignment.pending_kills, attempt: outcome}
             self._allocator.requeue(self._singles(assignment, 0))
         elif attempt == assignment.attempt:
-            process.end_reason = reason
+            process.kill_outcome = outcome
             process.progress.halt(assignment.first_number)  # The task may still end normally.
             self._allocator.requeue(self._singles(assignment, assignment.ended_count + 1))
             if with_stack and (pid := self._pool.process_id(process)):
@@ -233,7 +237,7 @@ class Supervisor:
             else:
                 self._pool.terminate(process, grace_s)
         else:
-            assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
+            assignment.pending_kills = {**assignment.pending_kills, attempt: outcome}
             split.divide(self._loop, process, assignment, partial(self._kill_pending, assignment, attempt, grace_s))
         self._allocator.place()
 
@@ -241,8 +245,8 @@ class Supervisor:
         from meshflow.processes.supervisor.vitals import read_stack  # A node starts without it.
 
         def terminate(stack: str) -> None:
-            if process.number in self._allocator.busy:
-                process.end_reason += stack and f"\n{stack}"
+            if process.kill_outcome and process.number in self._allocator.busy:
+                process.kill_outcome = replace(process.kill_outcome, details=stack)
                 self._pool.terminate(process, grace_s)
 
         self._pool.withdraw(process)
@@ -252,15 +256,16 @@ class Supervisor:
         """End a task if all together use more than the limit. `spares_last`: unless no other one runs."""
         busy = [(each, each.head) for each in self._allocator.busy.values() if each.head]
         busy = [(process, head) for process, head in busy if self._pool.process_id(process)]
-        if len(busy) <= spares_last or any(process.end_reason for process, _ in busy):
+        if len(busy) <= spares_last or any(process.kill_outcome for process, _ in busy):
             return
         from meshflow.processes.supervisor.memory_watch import Running, find_victim  # A node starts without it.
 
         tasks = [Running(self._pool.process_id(each), amounts_of(head.job.needs).get(MEMORY, 0)) for each, head in busy]
         if (victim := find_victim(tasks, limit_bytes)) is not None:
             process, head = busy[victim.place]
-            self.kill(head.attempt, victim.reason, _OUT_OF_MEMORY_S)
-            if process.end_reason == victim.reason:
+            outcome = Outcome(Cause.OUT_OF_MEMORY, victim.reason)
+            self.kill(head.attempt, outcome, _OUT_OF_MEMORY_S)
+            if process.kill_outcome is outcome:
                 process.oom_bytes = victim.used_bytes
 
     def _kill_pending(self, assignment: Assignment, attempt: Attempt, grace_s: float, started_count: int) -> None:
@@ -350,15 +355,13 @@ class Supervisor:
 
     def cannot_load(self, assignment: Assignment, reason: str) -> None:
         """A job fails on this node."""
-        report = self._events.finished
-        for each in self._singles(assignment, 0):
-            self._loop.call_soon(self._finish, each, reason, lambda failed: report(replace(failed, is_unloadable=True)))
+        self._refuse(assignment, Outcome(Cause.UNLOADABLE, reason))
 
     # --- what is heard of processes (PoolEvents) ---
 
-    def died(self, process: TaskProcess, end: str, refused: OSError | None) -> None:
+    def died(self, process: TaskProcess, end: ProcessExit) -> None:
         """A process is dead, or could not be started. Other processes get the jobs that it has not started."""
-        is_shortage = refused is not None and self._allocator.shortage.note_error(refused)
+        is_shortage = end.refused is not None and self._allocator.shortage.note_error(end.refused)
         recalled = self._allocator.settle(process)
         lost = list(process.assignments)
         if lost:
@@ -381,9 +384,9 @@ class Supervisor:
             )
             if not runs_again:
                 self._allocator.requeue(self._singles(each, each.ended_count + 1))
-                is_foreign = end.endswith("killed by SIGTERM") or end.startswith(LOST_WITH_SERVER)
-                report = self._events.terminated if is_foreign and not process.end_reason else self._events.finished
-                self._finish(each, process.end_reason or _exit_reason(end), report, process.oom_bytes)
+                is_foreign = end.code == -SIGTERM or end.is_server_lost
+                report = self._events.terminated if is_foreign and not process.kill_outcome else self._events.finished
+                self._finish(each, process.kill_outcome or _exit_outcome(end), report, process.oom_bytes)
                 continue
             if each.timeout is not None:
                 each.timeout.cancel()
@@ -408,7 +411,7 @@ class Supervisor:
 
     def protocol_error(self, process: TaskProcess, problem: PeerError) -> None:
         """A process has sent invalid data."""
-        process.has_protocol_error = not process.end_reason
+        process.has_protocol_error = not process.kill_outcome
         self._kill_faulty(process, f"sent invalid data: {problem}")
         self._allocator.recall(process)
         process.disconnect()
@@ -421,8 +424,8 @@ class Supervisor:
             case TaskJob(timeout_s=limit_s) | InstanceJob(timeout_s=limit_s) | BatchJob(timeout_s=limit_s) if (
                 limit_s is not None
             ):
-                reason = f"ran longer than its timeout of {limit_s:g} s"
-                how = (assignment.attempt, reason, self._settings.kill_grace_s)
+                outcome = Outcome(Cause.TIMEOUT, f"ran longer than its timeout of {limit_s:g} s")
+                how = (assignment.attempt, outcome, self._settings.kill_grace_s)
                 assignment.timeout = self._loop.call_later(limit_s, partial(self.kill, *how, with_stack=True))
             case GroupJob() | BatchJob(calls=[_, _, *_]):
                 pid = self._pool.process_id(process)
@@ -464,20 +467,21 @@ class Supervisor:
 
     def _kill_faulty(self, process: TaskProcess, reason: str) -> None:
         """Kill a process that violates the protocol."""
-        process.end_reason = process.end_reason or f"the task process {reason}"
+        outcome = Outcome(Cause.CRASHED, f"the task process {reason}", error=ErrorInfo(ErrorKind.PROGRAM))
+        process.kill_outcome = process.kill_outcome or outcome
         self._pool.kill(process)
 
     def _task_ended(self, process: TaskProcess, head: Assignment, ended: TaskEnded) -> None:
         if ended.state not in _END_STATES:
             raise PeerError(f"a task that ended {ended.state.value}")
-        if process.end_reason:
+        if process.kill_outcome:
             # The process was told to end, but its task has continued to its end. The job finishes when the process is
             # dead.
             self._pool.kill(process)
             return
         large = process.large_value(ended) if ended.file_bytes else None
         process.capture.end(is_more=ended.is_last)
-        attempt = head.attempt
+        attempt, error_tail = head.attempt, process.capture.error_tail
         del self._jobs[attempt]
         is_spent = ended.is_last and not process.is_ending
         if is_spent:
@@ -487,27 +491,24 @@ class Supervisor:
         process.ended()
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)
         more = (*times, ended.rows, ended.files, ended.usage, False, ended.dependencies, ended.labels)
-        self._events.finished(
-            Finished(
-                attempt,
-                ended.state,
-                value,
-                ended.limit,
-                ended.reason,
-                *more,
-                ended.needs,
-                ended.is_out_of_memory,
-                ended.kept,
-                ended.is_unloadable,
-                ended.length,
-                ended.error,
-                ended.links,
-                ended.temporary,
-                ended.inputs,
-            ),
-            large,
-            persist=head.job.persists(attempt),
+        finished = Finished(
+            attempt,
+            ended.state,
+            value,
+            ended.limit,
+            "",
+            *more,
+            ended.needs,
+            kept=ended.kept,
+            length=ended.length,
+            error=ended.error,
+            links=ended.links,
+            temporary=ended.temporary,
+            inputs=ended.inputs,
         )
+        if ended.outcome is not None:
+            finished = with_outcome(finished, _with_error_tail(ended.outcome, error_tail))
+        self._events.finished(finished, large, persist=head.job.persists(attempt))
         if is_spent:
             del self._allocator.busy[process.number]
             self._pool.replace(process, may_have_threads=True)
@@ -520,7 +521,7 @@ class Supervisor:
         known_count = len(ends) if head is None else head.number - completed.number
         if known_count >= len(ends):  # They were already reported when the node read the notes.
             return
-        if process.end_reason:
+        if process.kill_outcome:
             self._pool.kill(process)
             return
         if (
@@ -542,7 +543,7 @@ class Supervisor:
 
     def _not_started(self, process: TaskProcess, number: int) -> None:
         head = process.head
-        if head is None or process.end_reason:
+        if head is None or process.kill_outcome:
             return
         if isinstance(head.job, ChainJob) and head.number < number < head.first_number + len(head.attempts):
             self._cut(head, number - head.first_number)
@@ -565,13 +566,17 @@ class Supervisor:
         self._allocator.release(process)
         self._allocator.place()
 
-    def _refuse(self, assignment: Assignment, reason: str) -> None:
+    def _refuse(self, assignment: Assignment, outcome: Outcome) -> None:
         """Fail a job that has not started, after the current call has returned."""
         for each in self._singles(assignment, 0):
-            self._loop.call_soon(self._finish, each, reason)
+            self._loop.call_soon(self._finish, each, outcome)
 
     def _finish(
-        self, assignment: Assignment, reason: str, report: Callable[[Finished], None] | None = None, oom_bytes: int = 0
+        self,
+        assignment: Assignment,
+        outcome: Outcome,
+        report: Callable[[Finished], None] | None = None,
+        oom_bytes: int = 0,
     ) -> None:
         """A job failed with its process."""
         attempt = assignment.attempt
@@ -581,13 +586,22 @@ class Supervisor:
             assignment.timeout.cancel()
         now = time.time()
         started_at = assignment.wall_started_at or now
-        failed = Finished(attempt, State.FAILED, Value(), None, reason, started_at, now, dependencies=UNKNOWN)
+        failed = Finished(attempt, State.FAILED, Value(), None, "", started_at, now, dependencies=UNKNOWN)
         if oom_bytes:
-            failed = replace(failed, usage=Usage(0.0, oom_bytes), is_out_of_memory=True)
-        (report or self._events.finished)(failed)
+            failed = replace(failed, usage=Usage(0.0, oom_bytes))
+        (report or self._events.finished)(with_outcome(failed, outcome))
 
 
-def _exit_reason(end: str) -> str:
-    """The reason for a task whose process has ended without an order from the node."""
-    hint = " (the system does so when it runs out of memory)" if end == "was killed by SIGKILL" else ""
-    return f"the task process {end}{hint}"
+def _exit_outcome(end: ProcessExit) -> Outcome:
+    """The outcome of a task whose process has ended without an order from the node."""
+    hint = " (the system does so when it runs out of memory)" if end.code == -SIGKILL else ""
+    error = exit_error(end.code) if end.refused is None else classify_error(end.refused)
+    cause = Cause.OUT_OF_MEMORY if end.oom_bytes else Cause.CRASHED
+    return Outcome(cause, f"the task process {end.text}{hint}", error=error)
+
+
+def _with_error_tail(outcome: Outcome, error_tail: bytes) -> Outcome:
+    """If a task has not captured the error output of its failed program, only the node has seen that output."""
+    if outcome.error is None or outcome.error.kind is not ErrorKind.PROGRAM:
+        return outcome
+    return replace(outcome, error=with_error_output(outcome.error, error_tail.decode(errors="replace")))

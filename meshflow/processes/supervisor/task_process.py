@@ -38,6 +38,7 @@ from meshflow.processes.supervisor.assignment import WARM, Assignment
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile
@@ -136,7 +137,7 @@ class TaskProcess:
         self.idle_since = 0.0
         self.idle_until = 0.0
         """The time at which the process ends, if it gets no task before."""
-        self.end_reason = ""
+        self.kill_outcome: Outcome | None = None
         """The reason why the process must end, if the node has decided this."""
         self.has_protocol_error = False
         """Whether the reason is that the process has sent invalid data."""

@@ -312,7 +312,7 @@ class CallSender(Protocol):
         """Whether this is its thread, which also runs the callbacks of futures."""
 
     def send(self, calls: Sequence[Call], code: bytes) -> None:
-        """Send calls of one function with the pickled code `code`. The `mark` of each call is its `Outcome`."""
+        """Send calls of one function with the pickled code `code`. The `mark` of each call is its `ResultReceiver`."""
 
     def cancel(self, calls: Sequence[Call]) -> None:
         """Cancel the futures of calls, and end the calls even if they run."""

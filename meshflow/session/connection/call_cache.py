@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.run.notes import VERSIONS
+from meshflow.core.run.notes import WORDINGS
 from meshflow.core.upkeep.result_generations import generation, lookup_requests, newest, save_requests
 from meshflow.dependencies.check import RecordedResult
 from meshflow.dependencies.versions import Versions
@@ -32,8 +32,9 @@ from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.dependencies import decode
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.requests import Answer, Request
-from meshflow.session.connection.call_results import Outcome
+from meshflow.session.connection.call_results import ResultReceiver
 from meshflow.session.connection.store_requests import StoreRequests
 from meshflow.sources import program
 from meshflow.sources.state import settings
@@ -243,7 +244,7 @@ class CallCache:
                 return False
             if new := others - self._told:
                 self._told |= new
-                _LOG.warning("calls of %r: %s", call.function.name, VERSIONS.sentence(new))
+                _LOG.warning("calls of %r: %s", call.function.name, WORDINGS[Topic.VERSIONS].sentence(new))
             return True
         return False
 
@@ -271,7 +272,7 @@ class _CachingOutcome:
 
     __slots__ = ("_cache", "_key", "_outcome", "abandon", "set_exception")
 
-    def __init__(self, cache: CallCache, key: str, outcome: Outcome) -> None:
+    def __init__(self, cache: CallCache, key: str, outcome: ResultReceiver) -> None:
         self._cache = cache
         self._key = key
         self._outcome = outcome

@@ -7,10 +7,11 @@ from typing import Any, Protocol
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.errors import UsageError
-from meshflow.packing.calls import handed_back, load_results, unpack_flat
+from meshflow.packing.calls import failure_outcome, load_results, unpack_flat
+from meshflow.protocol.outcomes import Outcome
 
 
-class Outcome(Protocol):
+class ResultReceiver(Protocol):
     """The object that receives the result of a call, and is the `mark` of this call. `CallFuture` is one."""
 
     def set_result(self, result: Any, /) -> None:
@@ -34,15 +35,14 @@ class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
 
-def settle_batch(ended: CallResults, try_again: Callable[[Call, str], bool] = lambda *_: False) -> int:
+def settle_batch(ended: CallResults, try_again: Callable[[Call, Outcome], bool] = lambda *_: False) -> int:
     """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one.
-    `try_again` gets each failed call, with a reason if its node is to blame, and returns whether it waits again."""
+    `try_again` gets each failed call with its outcome, and returns whether it waits again."""
     count = 0
     try:
         packed = ended.results or unpack_flat(ended.value)
         for call, (is_result, value) in zip(ended.calls, load_results(packed), strict=False):
-            reason = "" if is_result else handed_back(packed[count], may_repeat=not call.function.at_most_once)
-            if is_result or not try_again(call, reason):
+            if is_result or not try_again(call, failure_outcome(packed[count], value)):
                 settle(call, is_result, value)
             count += 1
         if not count and ended.held is None:

@@ -57,6 +57,7 @@ from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswer
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
@@ -649,8 +650,10 @@ class ClientLoop:
             self._results.deliver()
 
     def _settle_batch(self, ended: CallResults) -> None:
-        def try_again(call: Call, misfit: str) -> bool:
-            is_handed_back = bool(misfit) and self._caller.hand_back(ended.node, (call,), misfit)
+        def try_again(call: Call, outcome: Outcome) -> bool:
+            may_repeat = not call.function.at_most_once
+            is_misfit = outcome.cause is Cause.UNLOADABLE or (outcome.cause is Cause.MISSING_PACKAGE and may_repeat)
+            is_handed_back = is_misfit and self._caller.hand_back(ended.node, (call,), outcome.summary)
             return is_handed_back or self._caller.retry(ended.node, call, time.monotonic())
 
         count = settle_batch(ended, try_again)

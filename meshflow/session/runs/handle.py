@@ -19,6 +19,7 @@ from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.moved import former_names
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
 from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadLog, ReadOutput
 from meshflow.protocol.structs import replace
@@ -149,12 +150,12 @@ class RunHandle:
     @property
     def reason(self) -> str:
         """The reason for the state of the run; empty if none is needed."""
-        return notes.without_notes(self.record.reason)
+        return read_outcome(self.record).text
 
     @property
     def notes(self) -> list[str]:
         """What its user should know about an ended run, such as that tasks have used files in another folder."""
-        return [*notes.sentences(self.record.reason)]
+        return [*notes.sentences(read_outcome(self.record).notes)]
 
     def _warn_of_notes(self) -> None:
         for sentence in () if self._has_warned else self.notes:
@@ -311,7 +312,7 @@ class RunHandle:
         self._record = replace(
             self._client.load(self.id),
             state=view.state,
-            reason=view.reason + view.notes,
+            reason=encode_reason(replace(view.outcome, notes=view.notes)),
             started_at=view.started_at,
             ended_at=view.ended_at,
             total=view.counts.total,

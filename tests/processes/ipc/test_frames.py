@@ -26,6 +26,7 @@ from meshflow.processes.ipc.frames import (
 )
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import Input, TaskJob
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 
 JOB = TaskJob(
@@ -43,8 +44,8 @@ FRAMES: list[Frame] = [
     RunTask(1, JOB, {"digest": b"code"}, False),
     Reply(1, b"answers"),
     StopRequest(2),
-    TaskEnded(1, State.COMPLETED, b"value", ("left", "right"), "", 1.0, 2.0, False),
-    TaskEnded(1, State.FAILED, b"", None, "ValueError: no", 1.0, 2.0, True),
+    TaskEnded(1, State.COMPLETED, b"value", ("left", "right"), None, 1.0, 2.0, False),
+    TaskEnded(1, State.FAILED, b"", None, Outcome(Cause.RAISED, "ValueError: no"), 1.0, 2.0, True),
     SignalRequest(1, 2, "start_dag", b"arguments", None),
     SignalRequest(1, 2, "start_dag", b"arguments", b"data"),
     StoreCall(1, 3, b"request"),
@@ -84,10 +85,12 @@ def test_frame_after_large_frame_parses_for_any_chunking(frame: Frame) -> None:
 
 
 def test_lone_surrogates_are_escaped() -> None:
-    (frame,) = reader().feed(pack(TaskEnded(1, State.FAILED, b"", None, "no file '\udc80'", 1.0, 2.0, False)))
+    (frame,) = reader().feed(
+        pack(TaskEnded(1, State.FAILED, b"", None, Outcome(Cause.RAISED, "no file '\udc80'"), 1.0, 2.0, False))
+    )
 
     assert isinstance(frame, TaskEnded)
-    assert frame.reason == "no file '\\udc80'"
+    assert frame.outcome.summary == "no file '\\udc80'"
 
 
 @pytest.mark.parametrize(
@@ -137,7 +140,7 @@ def test_reader_releases_buffer_after_large_frame() -> None:
     """Each task process has one: 20 MB each would add up."""
     frames, large = (
         FrameReader(100_000_000),
-        TaskEnded(1, State.COMPLETED, bytes(20_000_000), None, "", 1.0, 2.0, False),
+        TaskEnded(1, State.COMPLETED, bytes(20_000_000), None, None, 1.0, 2.0, False),
     )
     data = pack(large) + pack(FRAMES[0])
     found: list[Frame] = []

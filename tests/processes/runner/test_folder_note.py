@@ -5,9 +5,14 @@ from pathlib import Path
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes.runner.cache_client import Outcome
+from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.folder_note import FolderCheck
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
+from meshflow.system.error_analysis import foreign_text
+from meshflow.tasks.step_result import StepFailed, StepResult
+
+FAILED = AttemptEnd(State.FAILED, Outcome(Cause.COMMAND_FAILED, "failed"), b"", None)
 
 
 @pytest.mark.parametrize(
@@ -19,26 +24,27 @@ from meshflow.protocol.records import State
 )
 @pytest.mark.parametrize("chosen", [".", "absent"])
 def test_a_shared_library_is_no_relative_path(reason: str, has_note: bool, chosen: str, tmp_path: Path) -> None:
-    failed = Outcome(State.FAILED, reason, b"", None)
-    outcome = FolderCheck("/node").apply(failed, str(tmp_path / chosen), RunId("run"), lambda _: None)
-    assert ("relative paths" in outcome.reason) == has_note
+    outcome = FolderCheck("/node").apply(
+        FAILED, str(tmp_path / chosen), RunId("run"), lambda _: None, error_text=reason
+    )
+    assert ("relative paths" in outcome.summary) == has_note
 
 
 def test_files_in_the_command_of_a_step_are_not_what_it_has_missed(tmp_path: Path) -> None:
     (tmp_path / "reads.gz").touch()
 
-    def has_note(reason: str) -> bool:
+    def has_note(stderr: str) -> bool:
         check = FolderCheck("/node")
         check._folder_of = lambda *_: str(tmp_path)
-        return "relative paths" in check.apply(Outcome(State.FAILED, reason, b"", None), "", RunId("run"), id).reason
+        text = foreign_text(StepFailed("test", StepResult(1, stderr=(stderr,)), command="gzip -t reads.gz"))
+        return bool(check.apply(FAILED, "", RunId("run"), id, error_text=text).notes)
 
-    assert has_note("task 'test' failed with exit code 1: reads.gz does not exist")
-    assert not has_note("task 'test' failed with exit code 1 (command: gzip -t reads.gz)")
+    assert has_note("reads.gz does not exist")
+    assert not has_note("unexpected end of file")
 
 
 @pytest.mark.parametrize("is_staged", [False, True])
 def test_a_file_in_the_folder_of_an_earlier_step_is_named_as_the_cause(is_staged: bool) -> None:
     reason = "FileNotFoundError: [Errno 2] No such file or directory: '/tmp/meshflow-step-5d3c/nc/2001.nc'"
-    failed = Outcome(State.FAILED, reason, b"", None)
-    outcome = FolderCheck("/node").apply(failed, "", RunId("run"), id, is_staged=is_staged)
-    assert ("working folder of an earlier task" in outcome.reason) != is_staged
+    outcome = FolderCheck("/node").apply(FAILED, "", RunId("run"), id, error_text="" if is_staged else reason)
+    assert ("working folder of an earlier task" in outcome.summary) != is_staged

@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.errors import WorkflowError
-from meshflow.processes.runner.runner import describe
+from meshflow.processes.runner.failures import describe
 from tests.source_tree import ROOT
 
 

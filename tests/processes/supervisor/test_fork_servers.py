@@ -10,6 +10,7 @@ import pytest
 
 from meshflow.ids import RunId
 from meshflow.processes.supervisor import allocation
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
 from meshflow.system import out_of_memory
@@ -85,7 +86,7 @@ def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, t
     attempt = bench.start(lambda *_: None, profile=with_module("endless"))
     assert parent_in(bench, "other", with_module("yaml"))
     bench.until_seen((tmp_path / "hangs").exists)
-    bench.supervisor.kill(attempt, "cancelled", 60.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 60.0)
     assert bench.end(attempt).reason == "cancelled"
     (site / "endless.py").write_text("")
     assert parent_in(bench, "later", with_module("endless"))

@@ -11,7 +11,9 @@ import pytest
 from meshflow.processes.runner import grant
 from meshflow.processes.supervisor.memory_watch import Running, find_victim
 from meshflow.system.control_groups import read_numbers
+from meshflow.system.error_analysis import KilledAtLimit
 from meshflow.system.out_of_memory import OomKills
+from meshflow.tasks.step_result import StepFailed, StepResult
 
 MB = 1 << 20
 
@@ -55,19 +57,19 @@ def test_pages_that_forks_share_count_once(start: Callable[[str], int]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("reason", "kill_count", "expected"),
+    ("error", "kill_count", "expected"),
     [
-        ("StepFailed: task 't' ended with code 137", 1, True),
-        ("CalledProcessError: Command 'x' died with <Signals.SIGKILL: 9>.", 1, True),
-        ("StepFailed: task 't' ended with code 137", 0, False),
-        ("StepFailed: task 't' ended with code 1", 1, False),
-        ("StepFailed: task 't' ended with code 137; podman: the command was ended at its memory limit", 1, False),
+        (StepFailed("t", StepResult(137), command="x"), 1, True),
+        (subprocess.CalledProcessError(-9, "x"), 1, True),
+        (StepFailed("t", StepResult(137), command="x"), 0, False),
+        (StepFailed("t", StepResult(1), command="x"), 1, False),
+        (StepFailed("t", StepResult(KilledAtLimit(137)), command="x"), 1, False),
     ],
 )
 def test_a_killed_program_has_run_out_of_memory_only_if_the_kernel_has_counted_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reason: str, kill_count: int, expected: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception, kill_count: int, expected: bool
 ) -> None:
     monkeypatch.setattr(grant, "oom_kills", OomKills(str(tmp_path)))
     (tmp_path / "proc").mkdir()
     (tmp_path / "proc/vmstat").write_text(f"oom_kill {kill_count}\n")
-    assert grant.is_out_of_memory(reason) is expected
+    assert grant.is_out_of_memory(error) is expected

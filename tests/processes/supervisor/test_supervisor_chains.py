@@ -11,6 +11,7 @@ import pytest
 from meshflow.models.action import Action
 from meshflow.processes.supervisor import split
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.tasks.python_task import PythonTask
 from tests.processes.supervisor_bench import PATIENCE_S, SupervisorBench, data_of
@@ -159,7 +160,7 @@ def test_killing_chained_task_returns_rest_of_chain(single: SupervisorBench, tmp
 
     attempts = start(single, wait, add)
     single.until_printed(attempts[0])
-    single.supervisor.kill(attempts[0], "enough", 5.0)
+    single.supervisor.kill(attempts[0], Outcome(Cause.KILLED, "enough"), 5.0)
     assert single.end(attempts[0]).reason == "enough"
     assert single.parts == [(attempts[1], 0)]
     assert single.still_works()

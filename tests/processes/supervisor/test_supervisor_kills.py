@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.system.reaper import run_at_exit
 from meshflow.tasks.bash_task import BashTask
@@ -42,8 +43,8 @@ def test_a_killed_task_can_clean_up_and_its_output_is_kept(bench: SupervisorBenc
 
     attempt = bench.start(careful)
     bench.until_printed(attempt)
-    bench.supervisor.kill(attempt, "cancelled", 30.0)
-    bench.supervisor.kill(attempt, "again", 30.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "again"), 30.0)
 
     ended = bench.end(attempt)
 
@@ -69,7 +70,7 @@ def test_task_that_survives_sigterm_still_fails(bench: SupervisorBench, stubborn
 
     attempt = bench.start(stubborn)
     bench.until_printed(attempt)
-    bench.supervisor.kill(attempt, "cancelled", 0.1 if stubbornness == "ignore" else 30.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 0.1 if stubbornness == "ignore" else 30.0)
 
     ended = bench.end(attempt)
 
@@ -83,7 +84,7 @@ def test_kill_reaches_all_descendants_in_any_session(bench: SupervisorBench) -> 
     pids = [int(line) for line in bench.until_printed(attempt, 4)]
     assert all(map(is_alive, pids))
 
-    bench.supervisor.kill(attempt, "cancelled", 0.1)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 0.1)
 
     assert bench.end(attempt).reason == "cancelled"
     assert not any(map(is_alive, pids))
@@ -100,7 +101,7 @@ def test_children_of_killed_task_get_grace_period(bench: SupervisorBench) -> Non
     attempt = bench.start(leave_alone)
     bench.until_printed(attempt)
 
-    bench.supervisor.kill(attempt, "cancelled", 30.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     bench.end(attempt)
     assert bench.printed(attempt).splitlines() == ["ready", "tidied"]
@@ -117,7 +118,7 @@ def test_a_kill_with_no_grace_is_at_once(bench: SupervisorBench) -> None:
     attempt = bench.start(stubborn)
     bench.until_printed(attempt)
 
-    bench.supervisor.kill(attempt, "cancelled", 0.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 0.0)
 
     assert bench.end(attempt).reason == "cancelled"
 
@@ -126,7 +127,7 @@ def test_a_task_can_be_killed_before_its_process_is_forked(make_bench: MakeBench
     bench = make_bench()
     attempt = bench.start(lambda *_: None)
 
-    bench.supervisor.kill(attempt, "cancelled", 30.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     assert bench.end(attempt).reason == "cancelled"
 
@@ -135,7 +136,7 @@ def test_kill_stop_and_answer_for_ended_attempt_are_ignored(bench: SupervisorBen
     attempt = bench.start(lambda *_: None)
     bench.end(attempt)
 
-    bench.supervisor.kill(attempt, "too late", 0.0)
+    bench.supervisor.kill(attempt, Outcome(Cause.KILLED, "too late"), 0.0)
     bench.supervisor.notify_stopping(attempt)
     bench.supervisor.answer(attempt, 1, None)
 

@@ -12,6 +12,7 @@ import pytest
 from meshflow.models.action import Action
 from meshflow.processes.supervisor import split
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.tasks.python_task import PythonTask
 from tests.processes.queueing import held, let_go
@@ -257,7 +258,7 @@ def test_kill_fails_only_targeted_task_of_pack(single: SupervisorBench, victim: 
     attempts = start(single, wait_for(path))
     single.until(lambda: single.signals)
 
-    single.supervisor.kill(attempts[victim], "cancelled", 30.0)
+    single.supervisor.kill(attempts[victim], Outcome(Cause.KILLED, "cancelled"), 30.0)
     if victim != ODD:
         let_go(single, single.signals[0])
 
@@ -295,7 +296,7 @@ def test_killed_task_of_queued_pack_never_starts(single: SupervisorBench, tmp_pa
     holder = held(single)
     attempts = start(single, work)
 
-    single.supervisor.kill(attempts[ODD], "cancelled", 30.0)
+    single.supervisor.kill(attempts[ODD], Outcome(Cause.KILLED, "cancelled"), 30.0)
     let_go(single, holder)
 
     assert ends_of(single, [holder.attempt, *attempts]) == [State.COMPLETED, *all_but_odd(State.FAILED)]

@@ -16,6 +16,7 @@ from meshflow.ids import RunId
 from meshflow.processes.ipc.frames import StoreCall, TaskEnded, pack
 from meshflow.processes.supervisor.allocation import _MAX_QUEUED
 from meshflow.protocol import wire
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetField
 from meshflow.system import linux
@@ -42,7 +43,7 @@ def test_killed_queued_task_fails_without_running_and_others_complete(single: Su
     holder = held(single)
     first, second, third = [single.start(lambda *_: print("ran")) for _ in range(3)]
 
-    single.supervisor.kill(second, "cancelled", 30.0)
+    single.supervisor.kill(second, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     ended = single.end(second)
     assert (ended.state, ended.reason) == (State.FAILED, "cancelled")
@@ -68,7 +69,7 @@ def test_jobs_queued_behind_killed_task_run_in_another_process(single: Superviso
     others = [single.start(tell) for _ in range(5)]
     (pid,) = map(int, single.until_printed(attempt))
 
-    single.supervisor.kill(attempt, "cancelled", 30.0)
+    single.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     assert pid not in pids_of(single, others)
     assert single.end(attempt).reason == "cancelled"
@@ -97,7 +98,7 @@ def test_nothing_new_is_given_to_a_process_whose_task_is_about_to_be_killed(
     assert select.select([listening], [], [], PATIENCE_S)[0]  # The node hears nothing in the meantime.
     os.close(listening)
 
-    single.supervisor.kill(attempt, "cancelled", 30.0)
+    single.supervisor.kill(attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     assert single.end(before).state is State.COMPLETED
     assert single.end(attempt).reason == "cancelled"
@@ -258,11 +259,11 @@ def hostile() -> dict[str, Callable[..., None]]:
         use(socket.SOCK_STREAM, lambda channel: channel.sendall(b"\x00nonsense"))
 
     def speak_early() -> None:
-        end = pack(TaskEnded(1, State.COMPLETED, b"", None, "", 1.0, 2.0, False))
+        end = pack(TaskEnded(1, State.COMPLETED, b"", None, None, 1.0, 2.0, False))
         use(socket.SOCK_STREAM, lambda channel: channel.sendall(end))
 
     def claim() -> None:
-        end = pack(TaskEnded(1, State.COMPLETED, b"", None, "", 1.0, 2.0, False, file_bytes=7))
+        end = pack(TaskEnded(1, State.COMPLETED, b"", None, None, 1.0, 2.0, False, file_bytes=7))
         use(socket.SOCK_STREAM, lambda channel: channel.sendall(end))
 
     def flood() -> None:

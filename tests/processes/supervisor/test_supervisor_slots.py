@@ -7,6 +7,7 @@ import pytest
 
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.task_process import TaskProcess
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from tests.processes.queueing import held, hold, let_go, pids_of, tell
 from tests.processes.supervisor_bench import SupervisorBench
@@ -30,7 +31,7 @@ def test_replacement_of_killed_process_takes_all_queued_jobs(make_bench: MakeBen
     first, second = held(bench), held(bench)
     attempts = [bench.start(tell) for _ in range(8)]
 
-    bench.supervisor.kill(first.attempt, "cancelled", 30.0)
+    bench.supervisor.kill(first.attempt, Outcome(Cause.KILLED, "cancelled"), 30.0)
 
     assert len(set(pids_of(bench, attempts))) == 1
     assert second.attempt not in bench.ends

@@ -1,0 +1,80 @@
+"""Turns the exception of a task into its outcome."""
+
+import traceback
+from contextlib import suppress
+from types import TracebackType
+
+from meshflow.dependencies.tracing import NoTracer
+from meshflow.errors import MeshflowError
+from meshflow.interpreter import misfit
+from meshflow.interpreter.loaded_modules import LOADING_PARTS
+from meshflow.models.job_options import JobOptions
+from meshflow.passwords import hide_passwords
+from meshflow.processes.runner import grant
+from meshflow.processes.runner.calls import NotThere
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.sources import importer
+from meshflow.system.error_analysis import classify_error, program_of
+
+_MAX_REASON_CHARS = 16 * 1024
+"""The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
+stored in the log."""
+_MAX_MESSAGE_CHARS = 1024
+
+_OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
+"""The modules whose frames are left out at the top of a traceback."""
+
+
+def failure_outcome(exc: BaseException, running: JobOptions | None) -> Outcome:
+    """The outcome of a task that has raised `exc`. `running` has its options; None: its own code has not begun."""
+    cause = _find_cause(exc, running)
+    prefix = "ran out of memory: " if cause is Cause.OUT_OF_MEMORY else ""
+    outcome = Outcome(cause, prefix + describe(exc), importer.failure_hint(exc), classify_error(exc))
+    return outcome.with_remark(misfit.place())
+
+
+def _find_cause(exc: BaseException, running: JobOptions | None) -> Cause:
+    if isinstance(exc, NotThere):
+        return Cause.CLIENT_UNREACHABLE
+    if grant.is_out_of_memory(exc):
+        return Cause.OUT_OF_MEMORY
+    if running is None:
+        is_unloadable = misfit.cannot_load(exc)
+    else:
+        is_unloadable = not running.at_most_once and (isinstance(exc, NoTracer) or misfit.misses_package(exc))
+    if is_unloadable:
+        return Cause.UNLOADABLE
+    return Cause.COMMAND_FAILED if program_of(exc) else Cause.RAISED
+
+
+def describe(exc: BaseException) -> str:
+    """The reason of a failure: `type: message` on one line, then the traceback, beginning with the first line of the
+    user's code."""
+    message = " ".join(format_message(exc).split())
+    summary = f"{type(exc).__name__}: {message}" if message else type(exc).__name__
+    trimmed = _from_user_code(exc.__traceback__)
+    if trimmed is None:
+        return summary
+    with suppress(Exception):  # The `__str__` of a cause may raise anything.
+        lines = "".join(traceback.TracebackException(type(exc), exc, trimmed).format()).rstrip("\n")
+        lines = hide_passwords(lines)
+        room = _MAX_REASON_CHARS - len(summary) - 1
+        return f"{summary}\n{lines if len(lines) <= room else lines[: room // 2] + ' ... ' + lines[5 - room // 2 :]}"
+    return summary
+
+
+def format_message(exc: BaseException) -> str:
+    """The message of an exception, shortened and without passwords."""
+    try:
+        text, half = hide_passwords(str(exc)), _MAX_MESSAGE_CHARS // 2
+        text = text if len(text) <= _MAX_MESSAGE_CHARS else f"{text[:half]} ... {text[5 - half :]}"
+        notes = getattr(exc, "__notes__", ()) if isinstance(exc, MeshflowError) else ()  # These have no traceback.
+        return "; ".join([text, *(hide_passwords(note)[:_MAX_MESSAGE_CHARS] for note in notes[:3])])
+    except Exception as broken:  # The user's __str__ may raise anything.
+        return f"(its text cannot be shown: {type(broken).__name__})"
+
+
+def _from_user_code(trace: TracebackType | None) -> TracebackType | None:
+    while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
+        trace = trace.tb_next
+    return trace

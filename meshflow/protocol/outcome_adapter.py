@@ -1,0 +1,294 @@
+"""Writes outcomes into messages and log entries, and reads them back. No other module takes a `reason` apart.
+
+Up to stored format 13, an outcome was only the text `reason` and a few flags. Both are still written, so that nodes of
+version 0.3.0 understand every message. The typed part travels beside them, as `OutcomeFacts`:
+
+    reason      the summary, the lines of the details, and one line for each note
+    facts       cause, error, notes and task; None: the outcome is `PLAIN`, or the writer is older
+
+Invariants:
+1. With facts, no word of the text influences the outcome.
+2. Without facts, they are inferred from the phrases of version 0.3.0. The phrases in this module are a stored format:
+   they do not change when a message is reworded.
+3. A line of the details that looks like a note is escaped. So the notes are unambiguous even in a `RunRecord`, which
+   has only the text.
+"""
+
+import re
+from typing import TypeVar
+
+from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcomes import (
+    MAX_LINE_CHARS,
+    PLAIN,
+    Cause,
+    ErrorInfo,
+    ErrorKind,
+    Note,
+    Outcome,
+    OutcomeFacts,
+    Topic,
+)
+from meshflow.protocol.records import DagEnded, Noted, RunEnded, RunRecord, State, StopAsked, TaskEnded
+from meshflow.protocol.structs import from_line, replace, to_line
+
+Carrier = Finished | TaskEnded | StopAsked | DagEnded | RunEnded
+C = TypeVar("C", bound=Carrier)
+
+_NOTE_STARTS = {
+    Topic.FAILED_CALLS: "note: some calls have raised ",
+    Topic.PARTIAL: "note: --only has left out tasks of ",
+    Topic.REPEATED_DAGS: (
+        "note: a repeated task gave start_dag other data than its earlier "
+        "attempt, so the sub-dags of both attempts ran: "
+    ),
+    Topic.REPEATED: "note: a value has reached a command once for each row of its group, from ",
+    Topic.OVERRIDDEN: "note: values of rows were used in place of arguments of the workflow: ",
+    Topic.TWICE: "note: sheets have the same row twice: ",
+    Topic.ONE_ARGUMENT: "note: several options have reached a program as one argument, from ",
+    Topic.MISSING_VALUE: "note: None or NaN has reached a command as a word, from ",
+    Topic.FOLDER: "note: tasks have used relative paths in ",
+    Topic.VERSIONS: "note: kept results were made with ",
+    Topic.UNDECLARED: "note: traced commands have read undeclared files, such as ",
+    Topic.UNTRACED: "note: some results cannot be kept, because ",
+    Topic.OTHER_NOTEBOOK: "note: notebooks had other code than was submitted: ",
+    Topic.DROPPED: "note: steps have written files that were not kept: ",
+    Topic.CHANGED_INPUTS: "note: steps have changed copies of inputs, which were not kept: ",
+    Topic.LOST_PATHS: "note: outputs have paths into working folders, which were removed: ",
+    Topic.UNWRITTEN: ("note: optional outputs were not written, but the volume has older files of their names: "),
+    Topic.EDITED: "note: outputs were replaced that had been edited since their steps wrote them: ",
+    Topic.OLD_VERSIONS: "note: replaced files take room in ",
+}
+_ANY_NOTE_START = tuple(_NOTE_STARTS.values())
+_TOPICS_BY_STEP = (
+    Topic.TWICE,
+    Topic.DROPPED,
+    Topic.CHANGED_INPUTS,
+    Topic.LOST_PATHS,
+    Topic.UNWRITTEN,
+    Topic.EDITED,
+    Topic.OLD_VERSIONS,
+)
+_ENTRY_STARTS = {Topic.PACKAGES: "packages: ", Topic.HOSTS: "hosts: "}
+_CALL_STARTS = {Cause.UNLOADABLE: "the function cannot be loaded: ", Cause.MISSING_PACKAGE: "a package is missing: "}
+
+
+# --- reports and log entries ---
+
+
+def with_outcome(carrier: C, outcome: Outcome) -> C:
+    """The report or log entry with this outcome in place of its own."""
+    cause, flags = outcome.cause, {}
+    if isinstance(carrier, Finished):
+        flags = {"is_out_of_memory": cause is Cause.OUT_OF_MEMORY, "is_unloadable": cause is Cause.UNLOADABLE}
+    elif isinstance(carrier, TaskEnded):
+        flags = {"is_interrupted": cause is Cause.INTERRUPTED and carrier.retry}
+    facts = None if outcome == PLAIN else _facts(outcome)
+    return replace(carrier, reason=encode_reason(outcome), facts=facts, **flags)
+
+
+def read_outcome(carrier: Carrier | RunRecord) -> Outcome:
+    """The outcome in a report, a log entry or a record of any version."""
+    if not isinstance(carrier, RunRecord) and carrier.facts is not None:
+        return _join(carrier.facts, _decode_reason(carrier.reason)[0])
+    if not carrier.reason and carrier.state is State.COMPLETED:
+        return PLAIN
+    if isinstance(carrier, Finished | TaskEnded):
+        return _infer_attempt(carrier)
+    return read_run_reason(carrier.state, carrier.reason)
+
+
+def encode_reason(outcome: Outcome) -> str:
+    """The field `reason` for an outcome."""
+    if not outcome.details and not outcome.notes:
+        return outcome.summary
+    summary, *details = outcome.text.split("\n")
+    escaped = [f" {line}" if _resembles_note(line) else line for line in details]
+    known = [note for note in outcome.notes if note.topic in _NOTE_STARTS]
+    return "\n".join(
+        [summary, *escaped, *(_NOTE_STARTS[note.topic] + note.detail.replace("\n", " ") for note in known)]
+    )
+
+
+def _decode_reason(reason: str) -> tuple[str, tuple[Note, ...]]:
+    """The text and the notes that `encode_reason` has joined."""
+    if "note: " not in reason:
+        return reason, ()
+    summary, *lines = reason.split("\n")
+    details = [line[1:] if _resembles_note(line) else line for line in lines if not line.startswith(_ANY_NOTE_START)]
+    notes = [_decode_note(line) for line in lines if line.startswith(_ANY_NOTE_START)]
+    return "\n".join([summary, *details]), tuple(notes)
+
+
+def _resembles_note(line: str) -> bool:
+    return line.lstrip(" ").startswith(_ANY_NOTE_START)
+
+
+def _decode_note(line: str) -> Note:
+    topic = next(topic for topic, start in _NOTE_STARTS.items() if line.startswith(start))
+    detail = line.removeprefix(_NOTE_STARTS[topic])
+    return Note(topic, detail, detail.partition(" (")[0] if topic in _TOPICS_BY_STEP else "")
+
+
+def _facts(outcome: Outcome) -> OutcomeFacts:
+    return OutcomeFacts(outcome.cause, outcome.error, outcome.notes, outcome.task)
+
+
+def _join(facts: OutcomeFacts, text: str, details: str = "") -> Outcome:
+    return Outcome(facts.cause, text, details, facts.error, facts.notes, facts.task)
+
+
+# --- notes of owners ---
+
+
+def note_entry(note: Note) -> Noted:
+    """The log entry for a note about packages or hosts."""
+    return Noted(_ENTRY_STARTS[note.topic] + note.detail, note=note)
+
+
+def read_note(entry: Noted) -> Note | None:
+    """The note in a log entry; None: the entry is a warning without a topic."""
+    for topic, start in _ENTRY_STARTS.items() if entry.note is None else ():
+        if entry.text.startswith(start):
+            return Note(topic, entry.text.removeprefix(start))
+    return entry.note
+
+
+# --- signals from a dag run to its workflow run ---
+
+
+def signal_arguments(end: RunEnded) -> dict[str, object]:
+    """The end of a dag run as native values."""
+    facts = {} if end.facts is None else {"facts": to_line(end.facts)}
+    return {"state": end.state.value, "reason": end.reason, **facts}
+
+
+def read_signal_outcome(state: State, arguments: dict[str, object]) -> Outcome:
+    """The outcome in `signal_arguments`. Damaged facts count as missing."""
+    try:
+        facts = from_line(str(arguments["facts"]), OutcomeFacts)
+    except (KeyError, ValueError, RecursionError):
+        facts = None
+    return read_outcome(RunEnded(state, str(arguments.get("reason", "")), facts))
+
+
+# --- failed calls ---
+
+_FACTS_MARK = b"\0facts"
+"""Stands before and after the facts of a failed call. JSON has no zero byte, and a pickle ends with a full stop."""
+
+
+def call_error(pickled: bytes, facts: OutcomeFacts, message: str, traceback: str) -> list[bytes | str]:
+    """The result of a failed call. Clients of version 0.3.0 expect exactly three elements, so the facts follow the end
+    of the pickled exception, where unpickling ignores them."""
+    data = pickled + _FACTS_MARK + to_line(facts).encode() + _FACTS_MARK
+    return [data, _CALL_STARTS.get(facts.cause, "") + message, traceback]
+
+
+def read_call_outcome(data: bytes, message: str, traceback: str) -> Outcome:
+    """The outcome in the elements of a `call_error` of any version. Nothing is unpickled.
+
+    Raises:
+        ValueError: the facts are damaged.
+    """
+    if data.endswith(_FACTS_MARK):
+        return _join(from_line(data.rsplit(_FACTS_MARK, 2)[-2], OutcomeFacts), message, traceback)
+    cause, error = _infer_failure(f"{message}\n{traceback}")
+    cause = next((marked for marked, start in _CALL_STARTS.items() if message.startswith(start)), cause)
+    return Outcome(cause, message, traceback, error)
+
+
+# --- text without facts ---
+
+_CULPRIT = r"""(?:not started: )?task (['"])(.*?)\1 (failed|aborted)(:?)"""
+_EXCEPTION = r"(?:ran out of memory: )?([A-Za-z_]\w*)(?::|$| \()"
+_FAILURES = (
+    (r"ran longer than its timeout", Cause.TIMEOUT),
+    (r"(the task process |it )?ran out of memory", Cause.OUT_OF_MEMORY),
+    (r"NotThere: ", Cause.CLIENT_UNREACHABLE),
+    (r"the task process ", Cause.CRASHED),
+    (r"(cancelled|interrupted|the node was stopped)$", Cause.KILLED),
+    (r"attempt \d+ on node .* was lost: .*; the next one gets", Cause.PREEMPTED),
+    (r"attempt \d+ on node .* was lost: ", Cause.NODE_LOST),
+    (r"attempt \d+ was interrupted", Cause.INTERRUPTED),
+    (r"its (input|result|rows|lists) |the result of task |a row of its list ", Cause.VALUE_UNAVAILABLE),
+    (r"StepFailed: |CalledProcessError: |WorkflowError: the command of task ", Cause.COMMAND_FAILED),
+    (_EXCEPTION, Cause.RAISED),
+)
+_REFUSAL = (
+    r"No such file or directory|Permission denied|No space left on device|Disk quota exceeded|Read-only file system"
+    r"|Input/output error|Stale file handle|Transport endpoint is not connected|Network is unreachable"
+    r"|No route to host|Illegal instruction|SIGILL|: \d+: \S+: not found|command not found|(status|code) 12[67]\b"
+    r"|FileNotFoundError|PermissionError|VolumeFailed|no file on volume|there is no file|unable to open database file"
+    r"|a notebook needs the extra|this node has no kernel"
+)
+
+
+def read_run_reason(state: State, reason: str) -> Outcome:
+    """The outcome of a run of which only the text is known."""
+    text, notes = _decode_reason(reason)
+    if culprit := re.match(_CULPRIT, text):
+        cause = Cause.TASK_FAILED if culprit[3] == "failed" else Cause.TASK_ABORTED
+        return Outcome(cause, text, notes=notes, task=culprit[2])
+    if state in (State.STOPPED, State.CANCELLED, State.ABORTED):
+        return Outcome(Cause.STOP_REQUESTED, text, notes=notes)
+    return Outcome(Cause.UNKNOWN if state is State.FAILED else Cause.NONE, text, notes=notes)
+
+
+def _infer_attempt(end: Finished | TaskEnded) -> Outcome:
+    text, notes = _decode_reason(end.reason)
+    if end.state is State.COMPLETED:
+        cause = {"cached": Cause.CACHED, "kept": Cause.REUSED}.get(text.partition(":")[0], Cause.NONE)
+        return Outcome(cause, text, notes=notes)
+    if isinstance(end, TaskEnded) and not end.attempt and end.state in (State.STOPPED, State.CANCELLED):
+        return _infer_unstarted(text).with_notes(notes)
+    if end.state in (State.STOPPED, State.ABORTED):  # The text is the user's.
+        return Outcome(Cause.RAISED, text, notes=notes)
+    cause, error = _infer_failure(text)
+    flagged = _report_flags(end) if isinstance(end, Finished) else _entry_flags(end)
+    return Outcome(flagged or cause, text, error=error, notes=notes)
+
+
+def _report_flags(report: Finished) -> Cause | None:
+    if report.state is State.QUEUED and (report.temporary is not None or report.links is not None):
+        return Cause.DECLINED
+    if report.state is State.SKIPPED:
+        return Cause.LEFT_OUT
+    if report.is_unloadable:
+        return Cause.UNLOADABLE
+    return Cause.OUT_OF_MEMORY if report.is_out_of_memory else None
+
+
+def _entry_flags(entry: TaskEnded) -> Cause | None:
+    if entry.state is State.QUEUED or (entry.state is State.CANCELLED and entry.retry):
+        return Cause.RETURNED if entry.links is None else Cause.DECLINED
+    if entry.state is State.SKIPPED:
+        return Cause.NOT_SELECTED
+    if entry.is_interrupted:
+        return Cause.INTERRUPTED
+    if entry.retry and entry.needs:
+        return Cause.PREEMPTED if entry.state is State.LOST else Cause.OUT_OF_MEMORY
+    return None
+
+
+def _infer_unstarted(text: str) -> Outcome:
+    if text.startswith("not started: left out by --only"):
+        return Outcome(Cause.LEFT_OUT, text)
+    culprit = re.match(_CULPRIT, text)
+    if culprit is None:
+        return Outcome(Cause.RUN_STOPPED, text)
+    if not culprit[4]:
+        return Outcome(Cause.UPSTREAM_FAILED, text, task=culprit[2])
+    return Outcome(Cause.RUN_STOPPED if culprit[3] == "failed" else Cause.RUN_ABORTED, text, task=culprit[2])
+
+
+def _infer_failure(text: str) -> tuple[Cause, ErrorInfo | None]:
+    lines = text.split("\n")
+    cause = next((cause for pattern, cause in _FAILURES if re.match(pattern, lines[0])), Cause.UNKNOWN)
+    exception = None if cause is Cause.KILLED else re.match(_EXCEPTION, lines[0])
+    type_name = exception[1] if exception else ""
+    if refusal := next((line for line in lines if re.search(_REFUSAL, line)), ""):
+        return cause, ErrorInfo(ErrorKind.HOST, type_name, line=refusal.strip()[:MAX_LINE_CHARS])
+    if cause in (Cause.COMMAND_FAILED, Cause.CRASHED):
+        return cause, ErrorInfo(ErrorKind.PROGRAM, type_name)
+    return cause, ErrorInfo(ErrorKind.OTHER, type_name) if type_name else None

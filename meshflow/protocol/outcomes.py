@@ -1,0 +1,214 @@
+"""`Outcome`: why an attempt, a call or a run has ended (`docs/internals/outcomes.md`).
+
+Invariants:
+1. Code decides by `cause`, `error`, `task` and the topics of `notes`. All text is for people, and may be reworded.
+2. A value of an enumeration that a later release has added is read as a neutral value, and is no decoding error.
+3. A task that completes with nothing to report has the shared outcome `PLAIN`, which is neither sent nor stored.
+"""
+
+from collections.abc import Iterable
+from enum import Enum
+from typing import Any
+
+from meshflow.protocol.structs import Struct, msgspec, replace
+
+
+class Cause(Enum):
+    """What has ended an attempt, a call or a run. The `State` beside the cause says what follows from it."""
+
+    NONE = "none"
+    """The work has completed normally, or has not ended yet."""
+    UNKNOWN = "unknown"
+    """The cause is from a later release, or an earlier release has not recorded it."""
+
+    # An earlier result was used.
+    CACHED = "cached"
+    """The result is from the cache, or from the receipt of a step."""
+    REUSED = "reused"
+    """The result is from the run that this run retries."""
+
+    # The task has not started, and will not start.
+    LEFT_OUT = "left_out"
+    """`--only` does not ask for the task, or for a task before it."""
+    NOT_SELECTED = "not_selected"
+    UPSTREAM_FAILED = "upstream_failed"
+    RUN_STOPPED = "run_stopped"
+    """The run ends early: on request, or because `Outcome.task` has failed."""
+    RUN_ABORTED = "run_aborted"
+    """The run ends early, because `Outcome.task` has aborted it."""
+
+    # The job has come back, and does not count as an attempt.
+    RETURNED = "returned"
+    DECLINED = "declined"
+    """A probe has found no result, or a split needs all rows of its parents."""
+    CLIENT_UNREACHABLE = "client_unreachable"
+    """The process of a lease cannot connect to the socket of its client."""
+
+    # The attempt has ended on its node.
+    RAISED = "raised"
+    """The user's code has raised an exception, which may be `StopTask` or `AbortWorkflow`."""
+    COMMAND_FAILED = "command_failed"
+    CRASHED = "crashed"
+    """The task process has died, has broken the protocol, or could not be started."""
+    TIMEOUT = "timeout"
+    OUT_OF_MEMORY = "out_of_memory"
+    KILLED = "killed"
+    """The node has ended the attempt, because the attempt was cancelled or the node stops."""
+    UNLOADABLE = "unloadable"
+    """The node lacks the packages or the environment of the job, and another node may run it."""
+    MISSING_PACKAGE = "missing_package"
+    """The same for a call whose function had already begun. Only the caller knows whether the call may be repeated."""
+    VALUE_UNAVAILABLE = "value_unavailable"
+    """An input cannot be read or made again, or a result cannot be kept."""
+
+    # The owner has given the attempt up.
+    NODE_LOST = "node_lost"
+    """The node is gone or does not know the attempt, or the owner has taken the attempt back."""
+    PREEMPTED = "preempted"
+    """The lifetime of the node has ended, and the next attempt asks for more time."""
+    INTERRUPTED = "interrupted"
+    """A task with `resumes` was preempted, and can continue from its checkpoint."""
+
+    # A run has ended.
+    TASK_FAILED = "task_failed"
+    TASK_ABORTED = "task_aborted"
+    STOP_REQUESTED = "stop_requested"
+
+    @classmethod
+    def _missing_(cls, value: object) -> "Cause":
+        return cls.UNKNOWN
+
+
+class ErrorKind(Enum):
+    """What an error says about the host on which it has happened."""
+
+    HOST = "host"
+    """The host has refused or lacked something: a file, a permission, disk space, a program, an instruction."""
+    PROGRAM = "program"
+    """An external program has failed for an unknown reason, or the task process has crashed."""
+    OTHER = "other"
+
+    @classmethod
+    def _missing_(cls, value: object) -> "ErrorKind":
+        return cls.OTHER
+
+
+MAX_LINE_CHARS = 300
+
+
+class ErrorInfo(Struct, tag=160):
+    """An error, as the executing node has classified it (`system/error_analysis.py`). Unknown numbers are 0."""
+
+    kind: ErrorKind = ErrorKind.OTHER
+    type_name: str = ""
+    """The class of the exception; empty: there was no exception."""
+    errno: int = 0
+    exit_status: int = 0
+    signal: int = 0
+    line: str = ""
+    """For `ErrorKind.HOST`: the line that says what was refused; empty: the summary says so."""
+
+
+class Topic(Enum):
+    """What a note is about. `core/run/notes.py` has the sentence for each topic of tasks."""
+
+    FAILED_CALLS = "failed_calls"
+    PARTIAL = "partial"
+    REPEATED_DAGS = "repeated_dags"
+    REPEATED = "repeated"
+    OVERRIDDEN = "overridden"
+    TWICE = "twice"
+    ONE_ARGUMENT = "one_argument"
+    MISSING_VALUE = "missing_value"
+    FOLDER = "folder"
+    VERSIONS = "versions"
+    UNDECLARED = "undeclared"
+    UNTRACED = "untraced"
+    OTHER_NOTEBOOK = "other_notebook"
+    DROPPED = "dropped"
+    CHANGED_INPUTS = "changed_inputs"
+    LOST_PATHS = "lost_paths"
+    UNWRITTEN = "unwritten"
+    EDITED = "edited"
+    OLD_VERSIONS = "old_versions"
+    PACKAGES = "packages"
+    """From an owner: the packages of a node differ from the submitter's."""
+    HOSTS = "hosts"
+    """From an owner: a node fails tasks that other nodes complete."""
+    UNKNOWN = "unknown"
+
+    @classmethod
+    def _missing_(cls, value: object) -> "Topic":
+        return cls.UNKNOWN
+
+
+class Note(Struct, tag=161):
+    """Something that the user should know, however the task has ended."""
+
+    topic: Topic
+    detail: str
+    step: str = ""
+    """If set, `detail` is only an example, and a run keeps one note of this topic for the step."""
+
+
+class Outcome(Struct):
+    """Why something has ended."""
+
+    cause: Cause
+    summary: str = ""
+    """One line. If a message with several lines is given, the further lines become the beginning of `details`."""
+    details: str = ""
+    """Usually a traceback."""
+    error: ErrorInfo | None = None
+    """None: there was neither an exception nor a crash."""
+    notes: tuple[Note, ...] = ()
+    task: str = ""
+    """The task whose failure or abort has ended this run, or has kept this task from starting."""
+
+    def __post_init__(self: Any) -> None:
+        if "\n" in self.summary:
+            first, _, rest = self.text.partition("\n")
+            msgspec.structs.force_setattr(self, "summary", first)
+            msgspec.structs.force_setattr(self, "details", rest)
+
+    @property
+    def text(self) -> str:
+        """Summary and details: the `reason` of the public API and of JSON output."""
+        return f"{self.summary}\n{self.details}" if self.details else self.summary
+
+    @property
+    def error_kind(self) -> ErrorKind:
+        """The kind of the error; OTHER if there is no error."""
+        return ErrorKind.OTHER if self.error is None else self.error.kind
+
+    @property
+    def error_line(self) -> str:
+        """The one line that shows a person best what has gone wrong."""
+        return (self.error.line if self.error and self.error.line else self.summary)[:MAX_LINE_CHARS]
+
+    def with_summary(self, summary: str) -> "Outcome":
+        """The same outcome in other words."""
+        return Outcome(self.cause, summary, self.details, self.error, self.notes, self.task)
+
+    def with_remark(self, remark: str) -> "Outcome":
+        """The outcome with a remark in brackets after its summary. The same remark is not added twice in a row."""
+        is_needless = not remark or self.summary.endswith(f"({remark})")
+        return self if is_needless else self.with_summary(f"{self.summary} ({remark})")
+
+    def with_notes(self, notes: Iterable[Note]) -> "Outcome":
+        """The outcome with further notes."""
+        added = tuple(notes)
+        return replace(self, notes=self.notes + added) if added else self
+
+
+PLAIN = Outcome(Cause.NONE)
+
+
+class OutcomeFacts(Struct, tag=162):
+    """An outcome without its text. Messages and log entries have the text in `reason`, where nodes of version 0.3.0
+    expect it, so a traceback is sent and stored only once. `outcome_adapter.py` joins the two parts."""
+
+    cause: Cause
+    error: ErrorInfo | None = None
+    notes: tuple[Note, ...] = ()
+    task: str = ""
