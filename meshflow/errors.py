@@ -32,9 +32,9 @@ class MeshflowError(RuntimeError):
 
     hint = ""
     """The advice for the user, if the message has none. The command line and tracebacks show it below the message."""
-    is_host_fault = False
+    _is_host_fault = False
     """Whether this host has refused or lacked something that another host may have."""
-    program_exit: ProgramExit | None = None
+    _program_exit: ProgramExit | None = None
     """The failed program that the error reports; None: the error has another cause."""
 
     def __init__(self, message: str = "") -> None:

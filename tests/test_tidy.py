@@ -323,6 +323,100 @@ def test_node_modules_never_import_pickler_transitively() -> None:
     refuse(["a node would import " + " <- ".join(trail)] if PICKLER in waiting else [])
 
 
+# --- outcomes and the log ---
+
+TEXTS = ("reason", "stop_reason", "summary", "details", "error_line")
+PARSING_METHODS = (
+    "startswith",
+    "endswith",
+    "partition",
+    "rpartition",
+    "split",
+    "rsplit",
+    "splitlines",
+    "find",
+    "index",
+    "removeprefix",
+    "removesuffix",
+)
+REGEX_FUNCTIONS = ("match", "fullmatch", "search", "sub", "findall", "finditer")
+MAY_PARSE = {
+    "protocol/outcome_adapter.py": "the adapter for older logs and nodes",
+    "protocol/outcomes.py": "keeps the summary on one line",
+    "testing/chaos/checker.py": "checks what users are told",
+    "core/pools.py": "the reasons are those of a batch system",
+    "views/pools.py": "the reasons are those of a batch system",
+    "views/replicas.py": "lays out why a host has no replica",
+    "machines/doctor/checkup.py": "lays out why a host has no replica",
+    "packing/bundles.py": "adds advice to an error of pickling",
+}
+NOT_YET_CONVERTED = (
+    "core/caller/caller.py",
+    "core/dispatch/fits.py",
+    "core/owner/setbacks.py",
+    "core/reasons.py",
+    "core/run/outcome.py",
+    "session/runs/explanation.py",
+)
+
+
+def parsed_expressions(node: ast.AST) -> list[ast.expr]:
+    """The expressions that a node searches or takes apart."""
+    match node:
+        case ast.Call(func=ast.Attribute(value=text, attr=method)) if method in PARSING_METHODS:
+            return [text]
+        case ast.Call(func=ast.Attribute(attr=method), args=arguments) if method in REGEX_FUNCTIONS:
+            return arguments
+        case ast.Compare(left=ast.Constant() | ast.JoinedStr(), ops=[ast.In() | ast.NotIn()], comparators=texts):
+            return texts
+        case ast.Compare(left=ast.Name(id=name), ops=[ast.In() | ast.NotIn()], comparators=texts) if name.isupper():
+            return texts
+    return []
+
+
+def is_outcome_text(node: ast.AST) -> bool:
+    match node:
+        case ast.Attribute(value=owner, attr="text"):
+            return last_name(owner) == "outcome"
+        case ast.Name(id=name) | ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(value=name)):
+            return name in TEXTS
+    return False
+
+
+def test_only_the_adapter_parses_the_text_of_an_outcome() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node in () if module.inside in (*MAY_PARSE, *NOT_YET_CONVERTED) else module.nodes:
+            if any(is_outcome_text(part) for text in parsed_expressions(node) for part in ast.walk(text)):
+                yield f"{module.at(node)}: use the fields of the Outcome instead of parsing its text"
+
+    check(rule)
+
+
+TASK_ENTRIES = ("TasksQueued", "TaskStarted", "TaskEnded", "PackStarted", "PackEnded", "ValuesLost")
+MAY_MATCH_ENTRIES = {
+    "core/run/task_table.py": "the reader for everybody else",
+    "core/run/dagrun.py": "the scheduler's fold",
+    "core/run/workflowrun.py": "the scheduler's fold",
+    "core/run/packs.py": "defines what a pack stands for",
+    "core/owner/": "writes the log",
+    "protocol/outcome_adapter.py": "reads the outcome of an entry",
+    "processes/supervisor/supervisor.py": "matches the frame of the same name",
+    "store/": "measures and strips values",
+    "testing/": "independent checkers",
+}
+
+
+def test_only_the_table_and_the_scheduler_interpret_the_entries_of_tasks() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node in () if module.inside.startswith(tuple(MAY_MATCH_ENTRIES)) else module.nodes:
+            match node:
+                case ast.MatchClass(cls=classes) | ast.Call(func=ast.Name(id="isinstance"), args=[_, classes]):
+                    if any(last_name(part) in TASK_ENTRIES for part in ast.walk(classes)):
+                        yield f"{module.at(node)}: read the log through core/run/task_table.py"
+
+    check(rule)
+
+
 # --- style ---
 
 

@@ -31,10 +31,10 @@ from meshflow.client.exit_codes import ExitCode
 from meshflow.errors import MeshflowError
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcomes import Cause
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _PROFILE_LINES = 30
-_FOLDER = re.compile(r"\(relative paths start at (.*?)\)")
 _IMPORTING = re.compile(r"importlib|<module>|builtins\.(exec|__import__|__build_class__)|\b(_imp|marshal)\.")
 
 
@@ -46,14 +46,14 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
         f"task {recorded.name!r} of run {recorded.run}, with {code}"
         + (recorded.label and f"; its input is {recorded.label}")
     )
-    if recorded.reason.startswith("ran longer than its timeout"):
+    if recorded.outcome.cause is Cause.TIMEOUT:
         tell("it has reached its timeout, which does not apply here; press Ctrl-C to see where it is")
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")  # As on a node.
     with suppress(OSError, ValueError):  # Its output may be no file.
         faulthandler.enable()
     with replaying(recorded, caller) as replay, _threads_at_interrupt():
-        if (found := _FOLDER.search(recorded.reason)) and found[1] != os.getcwd():
-            tell(f"note: on its node, relative paths started at {found[1]}; here they start at {os.getcwd()}")
+        if (error := recorded.outcome.error) and error.folder not in ("", os.getcwd()):
+            tell(f"note: on its node, relative paths started at {error.folder}; here they start at {os.getcwd()}")
         try:
             if has_shell(replay) and not profile:
                 return open_shell(replay, _print_error)  # Not wrapped, to be copied.

@@ -20,6 +20,7 @@ from meshflow.cli.output import colored, one_line, seconds
 from meshflow.cli.results import list_names
 from meshflow.core.reasons import Reason, sentences
 from meshflow.core.run import notes
+from meshflow.protocol.outcomes import Cause
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs import fit_check
@@ -27,8 +28,8 @@ from meshflow.session.runs.summary import summary_of
 from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
-from meshflow.views.run import RunView
-from meshflow.views.work import Shapes, is_kept, without_repeated_error, work_of
+from meshflow.views.run import RunView, event_outcome
+from meshflow.views.work import NOT_STARTED, Shapes, without_repeated_error, work_of
 
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer
@@ -140,14 +141,14 @@ class Progress:
         count = self._count(event)
         if event.word == "noted" and shape.is_builtin:
             return
-        if event.word in ("succeeded", "skipped") and (not is_work or is_kept(event.reason)):
+        if event.word in ("succeeded", "skipped") and (not is_work or event_outcome(event).cause is Cause.CACHED):
             self._held.pop(key, None)
             self._printed_at = now
             return
         if event.word != "noted":
             self._release(key)
         self._add(f"{self._task(event)} {self._outcome(event)}{count}", now)
-        if traceback := event.reason.partition("\n")[2]:
+        if traceback := event_outcome(event).details:
             self._flush()
             echo(traceback, file=self._err)
             self._line_count += traceback.count("\n") + 1
@@ -224,11 +225,11 @@ class Progress:
         view = self._view
         for sentence in notes.sentences(view.notes):
             echo(f"note: {sentence}", file=self._err)
-        traceback = view.reason.partition("\n")[2]
+        traceback = view.outcome.details
         lines_after = self._line_count - self._traced.get(traceback, 0)
         if traceback and (has_values or lines_after > _MAX_LINES_AFTER_ERROR):
             echo(traceback, file=self._err)
-        reason = f": {_first_line(view.reason)}" if view.reason else ""
+        reason = f": {view.outcome.summary}" if view.reason else ""
         work = work_of(view)
         counts, worked = view.counts, work.ran + work.kept
         share = f", {worked} with work" if worked < counts.done else ""
@@ -281,7 +282,7 @@ class Progress:
         if event.duration is not None:
             text += f" in {seconds(event.duration)}"
         if event.reason:
-            reason = _first_line(event.reason)
+            reason = event_outcome(event).summary
             text += f": {reason}" if event.word != "noted" else f" {reason}"
         return text + ("; will be tried again" if event.retry else "")
 
@@ -309,11 +310,7 @@ class Progress:
 
 def _why_not_started(update: RunUpdate) -> str:
     """The reason of a task that was not started; empty: it is another update."""
-    if isinstance(update, Line) or update.type != JobType.Task or not update.reason.startswith("not started: "):
+    if isinstance(update, Line) or update.type != JobType.Task or update.word not in ("stopped", "cancelled"):
         return ""
-    return without_repeated_error(update.reason)
-
-
-def _first_line(reason: str) -> str:
-    """A reason without the traceback that may follow. The traceback is printed with the failed task."""
-    return reason.partition("\n")[0]
+    outcome = event_outcome(update)
+    return without_repeated_error(outcome) if outcome.cause in NOT_STARTED else ""

@@ -20,6 +20,8 @@ from meshflow.cli.terminal import wrap_text
 from meshflow.client.documents import Document
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
+from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.records import State
 from meshflow.views.forecast import time_left
 
 _RUNS = ("RUN", "WORKFLOW", "ARGUMENTS", "STATE", "DONE", "NOW")
@@ -172,7 +174,9 @@ def _run_cells(run: Document, reason: str) -> list[str]:
     done = f"{counts['done']}/{counts['total']}"
     now = run.get("now") or {}
     end_at = now.get("likely_end_at") and datetime.fromisoformat(now["likely_end_at"]).timestamp()
-    summary = "; ".join(filter(None, (time_left(end_at, time.time()), reason.partition("\n")[0])))
+    summary = "; ".join(
+        filter(None, (time_left(end_at, time.time()), read_run_reason(State(run["state"]), reason).summary))
+    )
     return [
         run["id"][:_ID],
         run["name"],

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.client.dependency_check import Inspector
 from meshflow.client.program_values import ARGUMENT, differing_values, variables_of
 from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
-from meshflow.core.retry.changes import CHANGED, DOWNSTREAM, Revision
+from meshflow.core.retry.changes import DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
@@ -135,7 +135,7 @@ class PlannedRetry:
         if not self._other_python:
             return self._plan.again
         why = f"made with Python {self._other_python}"
-        return tuple(replace(each, why=why) if each.why.startswith(CHANGED) else each for each in self._plan.again)
+        return tuple(replace(each, why=why) if each.is_edited else each for each in self._plan.again)
 
     @property
     def kept_count(self) -> int:

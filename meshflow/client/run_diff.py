@@ -11,18 +11,18 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.client.run_search import full_arguments, path_of
-from meshflow.core.run.packs import expand_packs
-from meshflow.errors import MeshflowError
-from meshflow.ids import RunId, flow_run_id
+from meshflow.core.run.task_table import AttemptRow
+from meshflow.ids import flow_run_id
 from meshflow.passwords import hide_in_code
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.graph import OF_LISTS
-from meshflow.protocol.records import RunRecord, State, TaskEnded
+from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun, Pickled
-from meshflow.session.runs.logs import task_ends
+from meshflow.session.runs.logs import read_attempts
 from meshflow.session.runs.provenance import provenance
 from meshflow.session.runs.results import pickle_of, save_requester
+from meshflow.views.references import NotFound
 from meshflow.views.run import DagView, TaskView
 from meshflow.views.value_diff import ABSENT, Difference, differences
 
@@ -67,7 +67,7 @@ class _Task(NamedTuple):
     dag: DagView
     place: int
     view: TaskView
-    end: TaskEnded | None
+    end: AttemptRow | None
     group: str
     """The name of its mapped task, or its own."""
 
@@ -91,9 +91,8 @@ class _Run:
         origin = provenance(self._client, view)
         self.code |= origin.files
         self.versions |= origin.versions
-        ends: dict[tuple[RunId, int], TaskEnded] = {}
-        for run, entry in task_ends(self._client, [dag.run for dag in view.dags.values()]):
-            ends |= {(run, end.task): end for end in expand_packs([entry]) if isinstance(end, TaskEnded)}
+        attempts = read_attempts(self._client, [dag.run for dag in view.dags.values()], with_packs=True)
+        ends = {(run, row.task): row for run, row in attempts}
         for number, dag in enumerate(view.dags.values()):
             self.is_observed &= dag.spec is None or dag.spec.ingredients is not None
             start = prefix + (f"{dag.name}/" if number else "")
@@ -297,7 +296,7 @@ def _diff_results(one: _Run, other: _Run, not_compared: list[str]) -> Iterator[D
         try:
             yield from _diff_values(name, one.result(task), other.result(counterpart))
         except Exception as problem:  # Unpickling may raise anything.
-            is_missing = isinstance(problem, MeshflowError) and "no longer exists" in str(problem)
+            is_missing = isinstance(problem, NotFound)  # Both tasks have completed.
             why = "it is large, and was not kept" if is_missing else f"{type(problem).__name__}: {problem}"
             problems[task.group, why] += 1
     not_compared += [f"result of {group}{f' ({n:,} times)' * (n > 1)}: {why}" for (group, why), n in problems.items()]

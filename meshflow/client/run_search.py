@@ -18,11 +18,11 @@ from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, brief_state, decode
 from meshflow.protocol.graph import MANY, DagDefinition, DagSpec, Tasks
-from meshflow.protocol.records import RowInputs, RunRecord, State, TaskEnded
+from meshflow.protocol.records import RowInputs, RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, ListRuns, Pickled
 from meshflow.protocol.row_inputs import inputs_in_labels, unpack_column
 from meshflow.session.runs.durable import CALLS_DAG
-from meshflow.session.runs.logs import task_ends
+from meshflow.session.runs.logs import read_attempts
 from meshflow.session.runs.summary import Summaries
 from meshflow.system.node_paths import with_slashes
 from meshflow.tasks.calls_task import calls_of
@@ -281,10 +281,12 @@ class RunSearch:
                 yield workflow_of(dag.run), spec.call_inputs, calls_of(spec.tasks[-1].name).stop
         unsplit = {dag.run: self._map_count(dag) for dag in dags}
         wanted = [dag_run for dag_run, count in unsplit.items() if count]
-        for dag_run, end in task_ends(self._client, wanted, with_values=False, is_enough=lambda run: not unsplit[run]):
-            if isinstance(end, TaskEnded) and end.rows is not None:
+        for dag_run, end in read_attempts(
+            self._client, wanted, with_values=False, is_enough=lambda run: not unsplit[run]
+        ):
+            if (split := end.split) is not None:
                 unsplit[dag_run] -= 1
-                yield workflow_of(dag_run), end.inputs or inputs_in_labels(end.labels.split("\n")), len(end.rows)
+                yield workflow_of(dag_run), split.inputs or inputs_in_labels(split.labels.split("\n")), len(split.rows)
 
     def _map_count(self, dag: RunRecord) -> float:
         """The number of mapped tasks, after whose splits a log has no rows. Infinity: it is read to its end."""
@@ -313,10 +315,10 @@ class RunSearch:
     def _with_file(self, records: Sequence[RunRecord], file: _FileQuery) -> Iterator[Match]:
         uses: dict[RunId, dict[FileUse | None, None]] = {record.run: {} for record in records}
         unobserved: set[RunId] = set()
-        for run, end in task_ends(self._client, [dag.run for dag in self._dag_runs(uses)]):
-            if isinstance(end, TaskEnded) and end.dependencies:
+        for run, end in read_attempts(self._client, [dag.run for dag in self._dag_runs(uses)]):
+            if end.dependencies:
                 uses[workflow_of(run)].update(dict.fromkeys(map(file.use_in, decode(end.dependencies).dependencies)))
-            elif isinstance(end, TaskEnded) and _STEP_FILES in end.value.inline:
+            elif _STEP_FILES in end.value.inline:
                 unobserved.add(workflow_of(run))
         for record in records:
             found = [use for use in uses[record.run] if use is not None]

@@ -20,6 +20,7 @@ from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking, size_text
 from meshflow.protocol.structs import Struct, replace
@@ -153,7 +154,7 @@ class Task(Protocol):
     state: State
     attempt: int
     node: str
-    reason: str
+    outcome: Outcome
     queued_at: float | None
     started_at: float | None
     ended_at: float | None
@@ -250,9 +251,11 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
     reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
     if task.limit and reason.code == "starting":
         return replace(reason, code="limit_reached", text=f"waits for its limit of {limit_of(task.limit).describe()}")
-    others = [node for node in nodes if node.name != task.node and task.queue in node.queues] if task.reason else ()
+    others = (
+        [node for node in nodes if node.name != task.node and task.queue in node.queues] if task.outcome.text else ()
+    )
     if reason.code == "starting" and any(node.busy_slots >= node.slots for node in others):
-        summary = task.reason.partition("\n")[0]
+        summary = task.outcome.text.partition("\n")[0]
         text = f"waits for a slot on another host, after its attempt on {task.node}: {summary}"
         return Reason("slots_busy", subject, text, task.queued_at)
     if not task.at_most_once or DURATION in amounts_of(task.needs):
@@ -344,7 +347,7 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
     """Why a task that does not wait for other tasks is in its state. `subject` is the name for the message, if the task
     represents several."""
     subject = subject or subject_of(task)
-    summary, _, traceback = task.reason.partition("\n")
+    summary, _, traceback = task.outcome.text.partition("\n")
     match task.state:
         case State.QUEUED if task.next_at is not None:
             after = f" after: {summary}" if summary else ""
@@ -520,7 +523,7 @@ class DagRun(Protocol):
     name: str
     queue: str
     state: State
-    reason: str
+    outcome: Outcome
     created_at: float
     stopping: Stopping | None
     misfits: list[str]
@@ -537,7 +540,7 @@ class Run(Protocol):
     name: str
     queue: str
     state: State
-    reason: str
+    outcome: Outcome
     created_at: float | None
     paused_at: float | None
     stopping: Stopping | None
@@ -583,7 +586,7 @@ def all_started(tasks: Sequence[Task]) -> bool:
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
     """The same for a whole run, each with the name of its dag run. The dag run that has failed first comes first: the
     one that waits for it only fails because of it."""
-    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.reason))]
+    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.outcome.text))]
     found.sort(key=lambda each: min(task.ended_at or 0.0 for task in each[1]))
     return [(name, task) for name, tasks in found for task in tasks][:_MAX_NAMED]
 
@@ -591,7 +594,7 @@ def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
     """The reason for the state of a workflow run; while it is running, also the reasons why its dag runs and tasks
     wait. `store_error` is the reason why the store does not answer."""
-    subject, summary = f"run of {run.name!r}", run.reason.partition("\n")[0]
+    subject, summary = f"run of {run.name!r}", run.outcome.text.partition("\n")[0]
     if run.state is State.COMPLETED:
         return Reason("completed", subject, "has completed", run.ended_at)
     if run.state.is_final:

@@ -40,6 +40,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import GetBlob, LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
@@ -140,7 +141,7 @@ class FlowTask(BaseTask):
         with propagate_stop(signal, client, run, flow):
             state = flow.wait()
         if state is not State.COMPLETED:
-            raise FlowFailedError(self.name, flow.id, state.value, flow.reason.partition("\n")[0])
+            raise FlowFailedError(self.name, flow.id, state.value, read_outcome(flow.record).summary)
 
     def _find(self, client: Session, flow_run: RunId) -> RunHandle | None:
         record = client.ask(LoadRun(flow_run))

@@ -8,6 +8,7 @@ from typing import Any
 from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowFailedError
 from meshflow.flows.fields import read_labels
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import raise_with_error
@@ -68,5 +69,5 @@ def await_success(run: RunHandle, flow: str, timeout_s: float | None, *, cancel_
         run.cancel(reason)
         raise WaitTimeout(f"flow {flow!r} was cancelled (run {run.id}): {reason}") from None
     if state is not State.COMPLETED:
-        failure = FlowFailedError(flow, run.id, state.value, run.reason.partition("\n")[0])
+        failure = FlowFailedError(flow, run.id, state.value, read_outcome(run.record).summary)
         raise_with_error(failure, run.session.ask, run.view())

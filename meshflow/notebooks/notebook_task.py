@@ -223,8 +223,8 @@ class NotebookTask(Step):
         if code:
             cell_error = session.error()
             failure = StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)), cell_error)
-            failure.program_exit = ProgramExit(code, cell_error or stderr.text)
-            failure.is_host_fault = code == CANNOT_RUN
+            failure._program_exit = ProgramExit(code, cell_error or stderr.text)
+            failure._is_host_fault = code == CANNOT_RUN
             raise failure
         return self._load_results(session.values)
 

@@ -18,8 +18,6 @@ from meshflow.protocol.requests import Pickled
 UNKNOWN = b"?"
 """The record of an attempt that was not observed to its end."""
 
-UNOBSERVED_NODE = "a node of version 0.1.0 does not record what its tasks use, so a retry runs all tasks again"
-"""The note that earlier owners have left in the log of a dag run with tasks on such a node."""
 
 ABSENT, FILE, FOLDER = "", "file", "folder"
 """The states of a path whose content does not matter."""

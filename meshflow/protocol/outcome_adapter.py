@@ -154,6 +154,11 @@ def read_note(entry: Noted) -> Note | None:
     return entry.note
 
 
+def tells_of_unobserved_node(entry: Noted) -> bool:
+    """Whether an owner of version 0.2.0 has warned of a node that records no dependencies."""
+    return entry.text == "a node of version 0.1.0 does not record what its tasks use, so a retry runs all tasks again"
+
+
 # --- signals from a dag run to its workflow run ---
 
 
@@ -286,9 +291,10 @@ def _infer_failure(text: str) -> tuple[Cause, ErrorInfo | None]:
     lines = text.split("\n")
     cause = next((cause for pattern, cause in _FAILURES if re.match(pattern, lines[0])), Cause.UNKNOWN)
     exception = None if cause is Cause.KILLED else re.match(_EXCEPTION, lines[0])
-    type_name = exception[1] if exception else ""
+    folder = re.search(r"\(relative paths start at (.*?)\)", lines[0])
+    error = ErrorInfo(type_name=exception[1] if exception else "", folder=folder[1] if folder else "")
     if refusal := next((line for line in lines if re.search(_REFUSAL, line)), ""):
-        return cause, ErrorInfo(ErrorKind.HOST, type_name, line=refusal.strip()[:MAX_LINE_CHARS])
+        return cause, replace(error, kind=ErrorKind.HOST, line=refusal.strip()[:MAX_LINE_CHARS])
     if cause in (Cause.COMMAND_FAILED, Cause.CRASHED):
-        return cause, ErrorInfo(ErrorKind.PROGRAM, type_name)
-    return cause, ErrorInfo(ErrorKind.OTHER, type_name) if type_name else None
+        return cause, replace(error, kind=ErrorKind.PROGRAM)
+    return cause, error if exception else None

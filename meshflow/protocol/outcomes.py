@@ -107,6 +107,8 @@ class ErrorInfo(Struct, tag=160):
     signal: int = 0
     line: str = ""
     """For `ErrorKind.HOST`: the line that says what was refused; empty: the summary says so."""
+    folder: str = ""
+    """Where the relative paths of the task have started, if that may explain the error."""
 
 
 class Topic(Enum):
@@ -204,7 +206,7 @@ class Outcome(Struct):
 PLAIN = Outcome(Cause.NONE)
 
 
-class OutcomeFacts(Struct, tag=162):
+class OutcomeFacts(Struct, tag=162, gc=False):
     """An outcome without its text. Messages and log entries have the text in `reason`, where nodes of version 0.3.0
     expect it, so a traceback is sent and stored only once. `outcome_adapter.py` joins the two parts."""
 

@@ -173,6 +173,10 @@ class JobStats:
         return asdict(self)
 
 
+_SPARSE_KEYS = ("label", "instances", "cause", "caused_by")
+"""The plain form of an event has these keys only if they have a value."""
+
+
 class JobEvent(Struct):
     """An event of a job. The subclass determines the kind; `event` is its name in `JobEventName`."""
 
@@ -204,6 +208,10 @@ class JobEvent(Struct):
     """For an instance of a mapped task: its input, such as `scan=S41`."""
     instances: int = 0
     """For the end of a mapped task's own attempt: the number of instances into which it was split."""
+    cause: str = ""
+    """For an end: why it has happened, such as `cached` or `timeout`; empty for a normal completion."""
+    caused_by: str = ""
+    """The task whose failure or abort has ended this run, or has kept this task from starting."""
 
     @property
     def word(self) -> str:
@@ -214,9 +222,7 @@ class JobEvent(Struct):
     def from_event(cls, event: Mapping[str, object]) -> Self:
         """The model for an event in the form of `to_event`. Lightflow's keys are required, and the additional ones are
         optional."""
-        optional = {
-            key: event[key] for key in ("dag", "attempt", "reason", "retry", "label", "instances") if key in event
-        }
+        optional = {key: event[key] for key in ("dag", "attempt", "reason", "retry", *_SPARSE_KEYS) if key in event}
         return cls(
             uuid=str(event["uuid"]),
             type=str(event["job_type"]),
@@ -247,7 +253,7 @@ class JobEvent(Struct):
             "attempt": self.attempt,
             "reason": self.reason,
             "retry": self.retry,
-            **{key: value for key, value in (("label", self.label), ("instances", self.instances)) if value},
+            **{key: value for key in _SPARSE_KEYS if (value := getattr(self, key))},
         }
 
 

@@ -91,7 +91,7 @@ def error_chain(exc: BaseException) -> list[BaseException]:
 def program_of(exc: BaseException) -> ProgramExit | None:
     """The end of the external program that this exception reports; None: it reports something else."""
     if isinstance(exc, MeshflowError):
-        return exc.program_exit
+        return exc._program_exit
     subprocess = sys.modules.get("subprocess")
     if subprocess is not None and isinstance(exc, subprocess.CalledProcessError):
         with suppress(*_USER_ERRORS):
@@ -106,8 +106,8 @@ def foreign_text(exc: BaseException) -> str:
     for each in error_chain(exc):
         if not isinstance(each, MeshflowError):
             return " ".join(_describe(each)[:OUTPUT_BYTES].split())
-        if each.program_exit is not None:
-            return " ".join(_last_lines(each.program_exit.output))
+        if each._program_exit is not None:
+            return " ".join(_last_lines(each._program_exit.output))
     return ""
 
 
@@ -116,7 +116,7 @@ def _classify_one(exc: BaseException) -> ErrorInfo:
     if (
         number in _HOST_ERRNOS
         or isinstance(exc, FileNotFoundError | PermissionError)
-        or (isinstance(exc, MeshflowError) and exc.is_host_fault)
+        or (isinstance(exc, MeshflowError) and exc._is_host_fault)
         or _bounded(vars(exc).get("sqlite_errorcode")) & 0xFF in _HOST_SQLITE_CODES
     ):
         return ErrorInfo(ErrorKind.HOST, errno=number, line=_printable(_describe(exc)))

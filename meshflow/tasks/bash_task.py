@@ -160,7 +160,7 @@ class BashTask(BaseTask):
         if failure is not None:
             shows_tail = tail and params.ok_codes is not None
             error = WorkflowError(f"{failure}; its last lines on stderr:\n{tail}" if shows_tail else failure)
-            error.program_exit = ProgramExit(code, tail)
+            error._program_exit = ProgramExit(code, tail)
             raise error
         return Action(data)
 

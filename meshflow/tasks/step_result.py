@@ -37,7 +37,7 @@ class StepFailed(WorkflowError):
         self.result = result
         self._why = why
         if command:
-            self.program_exit = ProgramExit(result.code, last)
+            self._program_exit = ProgramExit(result.code, last)
 
     @property
     def code(self) -> int:

@@ -35,8 +35,8 @@ class Row(NamedTuple):
 
 def row_of(task: TaskView, inputs: Mapping[str, Any]) -> Row:
     """The row of a task, still without its value."""
-    error = task.reason if task.state.is_final and task.state is not State.COMPLETED else ""
-    return Row(task.name, inputs, task.state._value_, None, error.partition("\n")[0], task.label)
+    error = task.outcome.summary if task.state.is_final and task.state is not State.COMPLETED else ""
+    return Row(task.name, inputs, task.state._value_, None, error, task.label)
 
 
 def rows_of(dag: DagView, task: TaskView) -> list[Row]:

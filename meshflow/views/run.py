@@ -1,7 +1,8 @@
 """The state of a run as clients see it, computed from its logs, and the events of these logs.
 
 The log of the workflow run names its dag runs. Each dag run has its own log, whose entries identify tasks by their
-position in the dag. The logs are read with separate requests, so they progress independently.
+position in the dag (`core/run/task_table.py` reads these). The logs are read with separate requests, so they progress
+independently.
 
 Invariants:
 1. The view of a log depends only on its batches, each applied once in order of seq.
@@ -10,53 +11,37 @@ Invariants:
    happened in that run.
 4. The last entry of its own log ends a dag run. Only a dag run that never had an owner ends with its `DagEnded` in the
    log of the workflow run (`RunView.conclude`).
-5. Attempts are counted without those that a node has returned unstarted, although the log gives them numbers.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from datetime import UTC, datetime
-from itertools import compress
-from operator import attrgetter
 from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
-from meshflow.core.run.needs import first_needs, of_rows
 from meshflow.core.run.notes import merged
-from meshflow.core.run.outcome import with_note
-from meshflow.core.run.packs import expand_packs
-from meshflow.core.run.retries import retry_wait_s
+from meshflow.core.run.outcome import caused_by_task
+from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView, sanitize
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
-from meshflow.labels import without_colors
 from meshflow.moved import former_names
-from meshflow.passwords import hide_passwords
-from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, WorkflowSpec, instance_name
-from meshflow.protocol.outcome_adapter import read_note, read_outcome
+from meshflow.protocol.graph import DagSpec, WorkflowSpec
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Batch,
     Claimed,
     DagEnded,
-    DagRefused,
     DagStarted,
+    Entry,
     Noted,
-    PackEnded,
-    PackStarted,
-    RowInputs,
     RunEnded,
     RunRecord,
-    SingleEntry,
     State,
     Stop,
     StopAsked,
-    TaskEnded,
-    TasksQueued,
-    TaskStarted,
-    Usage,
-    ValuesLost,
 )
-from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.structs import replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
     JobAbortedEvent,
@@ -73,7 +58,12 @@ from meshflow.queue.models import (
 )
 from meshflow.views.output import Line
 
+__all__ = ["DagView", "RunView", "TaskView", "event_outcome"]
+
 _MAX_NODES = 2
+
+_DAG_ENTRIES = frozenset((Claimed, RunEnded, Noted))
+"""The entries that concern a dag run itself."""
 
 _END_EVENTS: dict[State, type[JobEvent]] = {
     State.COMPLETED: JobSucceededEvent,
@@ -86,109 +76,36 @@ _END_EVENTS: dict[State, type[JobEvent]] = {
 }
 
 
-class TaskView(Struct, frozen=False, gc=False):
-    """A task of a dag run: its current state, and the attempt that has led to it. It is in no cycle, so the garbage
-    collector need not look through those of a large run."""
-
-    name: str
-    queue: str = ""
-    state: State = State.WAITING
-    attempt: int = 0
-    """The number of the latest started attempt; 0 before the first."""
-    node: str = ""
-    """The name of the node with that attempt."""
-    reason: str = ""
-    outcome: Outcome = PLAIN
-    started_at: float | None = None
-    """The wall clock time at the start of that attempt; None: it has not started."""
-    ended_at: float | None = None
-    queued_at: float | None = None
-    """The time at which the task last began to wait for a slot."""
-    next_at: float | None = None
-    """The start of the next attempt after a failed one; None: there is none."""
-    failures: int = 0
-    """The number of failed attempts that were repeated."""
-    instances: range | None = None
-    """The positions of a mapped task's instances among the tasks; None: it is not a mapped task, or was not split
-    yet."""
-    is_reused: bool = False
-    """Whether the task ended in the earlier run that this run retries."""
-    usage: Usage | None = None
-    """What its latest attempt has used; None: this was not measured, because it was short or has not ended."""
-    returns: int = 0
-    """How often a node has returned it unstarted. The log has a number for each of these too."""
-    label: str = ""
-    """The input of an instance, such as `scan=S41`."""
-    first_started_at: float | None = None
-    """The start of its first attempt; None: no attempt was repeated."""
-    needs: str = ""
-    """What its latest or next attempt needs (`protocol/resources.py`)."""
-    raises: int = 0
-    """How often it has run out of memory, and has got more."""
-    at_most_once: bool = False
-    limit: str = ""
-    links: Mapping[str, Sequence[Sequence[int]] | None] | None = None
-    """Of a mapped task: the `Links` of its rows. None for a parent: each row follows the one with its own number."""
-
-    @property
-    def title(self) -> str:
-        """Its name with its label."""
-        return f"{self.name} {self.label}" if self.label else self.name
-
-    @property
-    def log_attempt(self) -> int:
-        """The number that its latest attempt has in the log."""
-        return self.attempt + self.returns
-
-
 @former_names(whole="summarize")
-class DagView(Struct, frozen=False):
-    """A dag run. It has tasks after `define` was called."""
+class DagView(TaskTable, frozen=False):
+    """A dag run: the table of its tasks, and its own state."""
 
     run: RunId
     name: str
     dag: str
     queue: str = ""
     state: State = State.QUEUED
-    reason: str = ""
     outcome: Outcome = PLAIN
     owner: str = ""
     """The name of the node that manages it; empty before the first claim."""
     created_at: float = 0.0
     started_at: float | None = None
     ended_at: float | None = None
-    tasks: list[TaskView] = field(default_factory=list)
-    """As the log has them: a mapped task has completed when it was split. `summarize` gives what people are shown."""
     result: str = ""
     """The task whose result is the result of the dag run; empty: there is none, or `define` was not called."""
-    spec: DagSpec | None = None
-    """None: `define` was not called."""
     stopping: Stopping | None = None
     """Set when one of its tasks has failed, after which it starts no other."""
-    counts: Counts = field(default_factory=Counts)
-    returned: dict[str, list[int]] = field(default_factory=dict)
-    """`{task: the numbers in the log of its attempts that were returned unstarted}`."""
     keep_going: bool = False
-    notes: tuple[Note, ...] = ()
-    """Those of its tasks so far (`core/run/notes.py`)."""
-    misfits: list[str] = field(default_factory=list)
-    """What its owners have noted about the packages of nodes."""
-    inputs: dict[str, RowInputs | None] = field(default_factory=dict)
-    """Those of the rows of each mapped task."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
-        self.queue, self.result, self.spec = spec.queue, spec.result, spec
-        tasks = Tasks.of(spec.tasks)
-        self.tasks = list(map(TaskView, tasks.names, map(attrgetter("queue"), tasks.shapes)))
-        self.counts = Counts(len(self.tasks))
-        if spec.has_needs:
-            for task, shape in zip(self.tasks, tasks.shapes, strict=True):
-                task.needs = first_needs(shape)
-        for place in compress(range(len(self.tasks)), map(attrgetter("at_most_once"), tasks.shapes)):
-            self.tasks[place].at_most_once = not self.is_mapped(place)
-        for place in compress(range(len(self.tasks)), map(attrgetter("limit"), tasks.shapes)):
-            self.tasks[place].limit = "" if self.is_mapped(place) else tasks.shapes[place].limit
+        TaskTable.define(self, spec)
+        self.queue, self.result = spec.queue, spec.result
+
+    @property
+    def reason(self) -> str:
+        """The text of the outcome."""
+        return self.outcome.text
 
     @property
     def is_whole(self) -> bool:
@@ -197,11 +114,6 @@ class DagView(Struct, frozen=False):
         return self.state is State.COMPLETED and not (
             is_partial and any(each.outcome.cause is Cause.LEFT_OUT for each in self.tasks)
         )
-
-    def is_mapped(self, task: int) -> bool:
-        """Whether the task at this place is a mapped task, split or not."""
-        specs = () if self.spec is None else self.spec.tasks
-        return task < len(specs) and (specs.shapes if isinstance(specs, Tasks) else specs)[task].splits is not None
 
     def summarize(self, task: TaskView) -> TaskView:
         """A mapped task with the state and the times of its instances; any other task as it is. Reused instances have
@@ -214,11 +126,12 @@ class DagView(Struct, frozen=False):
         state = state_of([*map(State, states)], all_started=all_started(own))
         has_ended, fresh = all(State(each).is_final for each in states), [each for each in own if not each.is_reused]
         timed, is_plain = fresh or own, len(states) == 1 and state is not State.FAILED
+        tally = ", ".join(f"{count} {word}" for word, count in sorted(states.items()))
         return replace(
             task,
             state=state,
             node=",".join(nodes[:_MAX_NODES]) + ",…" * (len(nodes) > _MAX_NODES) or task.node,
-            reason=task.reason if is_plain else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
+            outcome=task.outcome if is_plain else Outcome(Cause.NONE, tally),
             started_at=min(filter(None, [each.first_started_at or each.started_at for each in timed]), default=None),
             ended_at=max(filter(None, [each.ended_at for each in timed]), default=None) if has_ended else None,
             is_reused=not fresh,
@@ -228,13 +141,6 @@ class DagView(Struct, frozen=False):
     def states(self) -> dict[str, int]:
         """The number of tasks in each state. Their sum is `counts.total`."""
         return dict(Counter([each.state._value_ for each in self.tasks if not each.instances]))
-
-    def spec_of(self, task: int) -> TaskSpec:
-        """The definition of a task. For an instance, this is the definition of its mapped task."""
-        assert self.spec is not None, self.name
-        specs = self.spec.tasks
-        owners = (place for place, each in enumerate(self.tasks) if each.instances and task in each.instances)
-        return specs[task if task < len(specs) else next(owners)]
 
 
 @former_names(counted="renumber", setbacks="failed_attempts", skim="apply_silently")
@@ -248,7 +154,6 @@ class RunView:
         self.workflow = ""
         self.queue = ""
         self.state = State.QUEUED
-        self.reason = ""
         self.outcome = PLAIN
         self.owner = ""
         self.created_at: float | None = None
@@ -299,6 +204,11 @@ class RunView:
         self._dag_queues = dict(zip(spec.dags, spec.dag_queues, strict=True))
 
     @property
+    def reason(self) -> str:
+        """The text of the outcome."""
+        return self.outcome.text
+
+    @property
     def is_ended(self) -> bool:
         """Whether the run and all its dag runs have ended, as far as the logs were applied."""
         return self.state.is_final and all(dag.state.is_final for dag in self.dags.values())
@@ -331,7 +241,7 @@ class RunView:
         return [dag.summarize(task) if task.instances else task for dag in self.dags.values() for task in dag.tasks]
 
     def renumber(self, line: Line) -> Line:
-        """A line of output with the attempt as it is counted (invariant 5)."""
+        """A line of output with the attempt as it is counted, without returned jobs."""
         dag = self.dags.get(line.dag) if line.attempt > 1 else None
         returned = () if dag is None else dag.returned.get(line.task, ())
         return replace(line, attempt=line.attempt - sum(each < line.attempt for each in returned)) if returned else line
@@ -350,36 +260,26 @@ class RunView:
 
     def apply(self, batch: Batch) -> list[JobEvent]:
         """Apply the next batch of the workflow run's log, or of the log of a dag run that was already named there."""
-        if batch.run == self.run:
-            return [event for entry in expand_packs(batch.entries) for event in self._apply_to_run(entry, batch.at)]
-        dag, events = self.dags[dag_run_name(batch.run)], list[JobEvent]()
-        for entry in expand_packs(batch.entries):
-            new_events = self._apply_to_dag(dag, entry, batch.at)
-            events += new_events if dag.started_at is not None else []
-        return events
+        return self._apply(batch, all_events=True)
 
     def apply_silently(self, batch: Batch) -> None:
         """The same without the events, which take most of the time."""
-        if batch.run == self.run:
-            self.apply(batch)
-            return
-        dag, at = self.dags[dag_run_name(batch.run)], batch.at
-        for entry in batch.entries:
-            match entry:
-                case TasksQueued(tasks=tasks):
-                    _queue([dag.tasks[index] for index in tasks], at)
-                case TaskStarted():
-                    _start([dag.tasks[entry.task]], entry.attempt, self._node_name(entry.node), at)
-                case PackStarted(tasks=tasks):
-                    _start([dag.tasks[index] for index in tasks], entry.attempt, self._node_name(entry.node), at)
-                case TaskEnded() if not _is_failed_attempt(entry) and not entry.retry:
-                    _end(dag, entry, at)
-                case PackEnded():
-                    _end_pack(dag, entry, at)
-                case _:
-                    self._apply_to_dag(dag, entry, at)
+        self._apply(batch, all_events=False)
 
-    def _apply_to_run(self, entry: SingleEntry, at: float) -> list[JobEvent]:
+    def _apply(self, batch: Batch, *, all_events: bool) -> list[JobEvent]:
+        if batch.run == self.run:
+            return [event for entry in batch.entries for event in self._apply_to_run(entry, batch.at)]
+        dag, events, at = self.dags[dag_run_name(batch.run)], list[JobEvent](), batch.at
+        for entry in batch.entries:
+            for change in dag.apply(entry, at, self._node_name, all_events):
+                events += self._task_events(dag, change, at)
+            if type(entry) in _DAG_ENTRIES:
+                events += self._apply_to_dag(dag, entry, at)
+            if not dag.is_claimed:  # invariant 3
+                events.clear()
+        return events
+
+    def _apply_to_run(self, entry: Entry, at: float) -> list[JobEvent]:
         match entry:
             case Claimed(node=node):
                 return self._claim_run(self._node_name(node), at)
@@ -393,21 +293,17 @@ class RunView:
                 self._ended_dags[name] = entry
                 return []
             case RunEnded(state=state):
-                self.outcome = _sanitize(read_outcome(entry))
-                self.state, self.reason, self.ended_at = state, self.outcome.text, at
+                self.outcome = sanitize(read_outcome(entry))
+                self.state, self.ended_at = state, at
                 event = self._of_run(_END_EVENTS[state], at, self.owner)
-                return [replace(event, reason=self.reason, duration=_elapsed(self.started_at, at))]
+                return [_with_outcome(replace(event, duration=_elapsed(self.started_at, at)), self.outcome)]
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
             case StopAsked(stop=stop):
-                self.stopping = (
-                    self.stopping if stop is Stop.NONE else Stopping(_sanitize(read_outcome(entry)).text, at)
-                )
-                return []
-            case DagRefused() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
+                self.stopping = self.stopping if stop is Stop.NONE else Stopping(sanitize(read_outcome(entry)).text, at)
                 return []
             case _:
-                assert_never(entry)
+                return []
 
     def _claim_run(self, node: str, at: float) -> list[JobEvent]:
         before, self.owner, self.state = self.owner, node, State.RUNNING
@@ -418,32 +314,18 @@ class RunView:
             return [self._of_run(JobStartedEvent, at, node), *queued]
         return [replace(self._of_run(JobLostEvent, at, before), reason=_takeover(node))]
 
-    def _apply_to_dag(self, dag: DagView, entry: SingleEntry, at: float) -> list[JobEvent]:
+    def _apply_to_dag(self, dag: DagView, entry: Entry, at: float) -> list[JobEvent]:
         match entry:
             case Claimed(node=node):
                 return self._claim_dag(dag, self._node_name(node), at)
-            case TasksQueued(tasks=tasks):
-                return [self._queue_task(dag, dag.tasks[index], at) for index in tasks]
-            case TaskStarted():
-                return [self._start_task(dag, entry, at)]
-            case TaskEnded(state=State.QUEUED) | TaskEnded(state=State.CANCELLED, retry=True):
-                self._requeue(dag, dag.tasks[entry.task], entry.attempt)
-                return []
-            case TaskEnded():
-                return [self._end_task(dag, entry, at)]
             case RunEnded():
                 return self._end_dag(dag, entry, at)
             case Noted(text=text, task=index):
-                dag.misfits += [note.detail] if (note := read_note(entry)) else []
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]
-            case ValuesLost(tasks=tasks):
-                return [self._reopen(dag, dag.tasks[index], entry, at) for index in tasks]
-            case StopAsked() | DagStarted() | DagRefused() | DagEnded():
-                return []
             case _:
-                assert_never(entry)
+                return []
 
     def _claim_dag(self, dag: DagView, node: str, at: float) -> list[JobEvent]:
         before, dag.owner = dag.owner, node
@@ -452,66 +334,46 @@ class RunView:
         dag.started_at, dag.state = at, State.RUNNING
         return [_of_dag(JobStartedEvent, dag, at, self.run)]
 
-    def _queue_task(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
-        _queue([task], at)
-        event = self._of_task(JobQueuedEvent, dag, task, at)
-        return replace(event, hostname="") if task.node else event
+    def _task_events(self, dag: DagView, change: Change, at: float) -> list[JobEvent]:
+        task = change.task
+        match change.kind:
+            case ChangeKind.QUEUED:
+                event = self._of_task(JobQueuedEvent, dag, task, at)
+                return [replace(event, hostname="") if task.node else event]
+            case ChangeKind.STARTED:
+                return [self._of_task(JobStartedEvent, dag, task, at)]
+            case ChangeKind.ENDED:
+                return [self._end_event(dag, change, at)]
+            case ChangeKind.FAILED:
+                if dag.stopping is None and _stops_dag(dag, change.number):
+                    outcome = caused_by_task(task.name, task.label, task.state, task.outcome)
+                    dag.stopping = Stopping(outcome.text, task.ended_at)
+                event = self._end_event(dag, change, at)
+                self.failed_attempts += [] if task.is_reused else [event]
+                return [event]
+            case ChangeKind.SUPERSEDED:
+                self.failed_attempts.append(self._end_event(dag, change, at))
+                return []
+            case ChangeKind.REOPENED:
+                return [self._of_task(JobNotedEvent, dag, task, at, reason=change.why)]
+            case _:
+                assert_never(change.kind)
 
-    def _start_task(self, dag: DagView, entry: TaskStarted, at: float) -> JobEvent:
-        task = dag.tasks[entry.task]
-        _start([task], entry.attempt, self._node_name(entry.node), at)
-        return self._of_task(JobStartedEvent, dag, task, at)
-
-    def _requeue(self, dag: DagView, task: TaskView, number: int) -> None:
-        """A node returned the attempt before it started. The next entry queues the task again, and is reported."""
-        task.state, task.node, task.started_at = State.QUEUED, "", None
-        task.returns += 1
-        task.attempt = max(0, number - task.returns)
-        dag.returned.setdefault(task.name, []).append(number)
-
-    def _reopen(self, dag: DagView, task: TaskView, entry: ValuesLost, at: float) -> JobEvent:
-        if task.ended_at is not None and task.outcome.cause is not Cause.CACHED and not task.is_reused:
-            took = _elapsed(task.started_at, task.ended_at)
-            event = self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took)
-            self.failed_attempts.append(replace(event, instances=len(task.instances or ())))
-        elif task.outcome.cause is Cause.CACHED and (
-            entry.is_remade or entry.changed is not None
-        ):  # That was no attempt.
-            dag.returned.setdefault(task.name, []).append(task.log_attempt)
-            task.returns, task.attempt = task.returns + 1, task.attempt - 1
-        if task.state.is_final:
-            dag.counts.reopen(has_instances=bool(task.instances))
-        task.state, task.ended_at = State.WAITING, None
-        reason = "its result was lost with its node and is needed, so the task runs again"
-        if entry.is_remade:
-            reason = "its temporary outputs are needed, so it runs again"
-        elif entry.changed is not None:
-            reason = f"{dag.tasks[entry.changed].name} has made its temporary outputs differently, so it may run again"
-        return self._of_task(JobNotedEvent, dag, task, at, reason=reason)
-
-    def _end_task(self, dag: DagView, entry: TaskEnded, at: float) -> JobEvent:
-        task, ended_at = dag.tasks[entry.task], entry.ended_at or at
-        _end(dag, entry, at)
+    def _end_event(self, dag: DagView, change: Change, at: float) -> JobEvent:
+        task, ended_at = change.task, change.task.ended_at or at
+        took = _elapsed(task.started_at, ended_at) if change.has_run else None
         event = self._of_task(
-            _END_EVENTS[entry.state],
-            dag,
-            task,
-            ended_at,
-            duration=_elapsed(task.started_at, ended_at) if entry.attempt else None,
-            reason=task.reason,
-            retry=entry.retry,
+            _END_EVENTS[change.state], dag, task, ended_at, duration=took, retry=not task.state.is_final
         )
-        if entry.state is State.COMPLETED and task.instances:
+        if task.instances and change.state is State.COMPLETED:
             event = replace(event, instances=len(task.instances))
-        if _is_failed_attempt(entry) and not task.is_reused:
-            self.failed_attempts.append(event)
-        return event
+        return event if task.outcome is PLAIN else _with_outcome(event, task.outcome)
 
     def _end_dag(self, dag: DagView, entry: RunEnded, at: float) -> list[JobEvent]:
-        dag.outcome = _sanitize(read_outcome(entry))
-        dag.state, dag.reason, dag.ended_at = entry.state, dag.outcome.text, at
+        dag.outcome = sanitize(read_outcome(entry))
+        dag.state, dag.ended_at = entry.state, at
         event = _of_dag(_END_EVENTS[entry.state], dag, at, self.run)
-        return [replace(event, reason=dag.reason, duration=_elapsed(dag.started_at, at))]
+        return [_with_outcome(replace(event, duration=_elapsed(dag.started_at, at)), dag.outcome)]
 
     def _of_run(self, event: type[JobEvent], at: float, node: str = "") -> JobEvent:
         return event(
@@ -555,107 +417,25 @@ class RunView:
         )
 
 
-def _sanitize(outcome: Outcome) -> Outcome:
-    return (
-        outcome
-        if outcome is PLAIN
-        else replace(outcome, details="").with_summary(hide_passwords(without_colors(outcome.text)))
-    )
+def event_outcome(event: JobEvent) -> Outcome:
+    """The outcome that an event reports, without its error and its notes."""
+    if not event.cause and not event.reason:
+        return PLAIN
+    return Outcome(Cause(event.cause or Cause.NONE), event.reason, task=event.caused_by)
 
 
-def _is_failed_attempt(entry: TaskEnded) -> bool:
-    return entry.state is not State.COMPLETED and (entry.attempt > 0 or entry.state is State.FAILED)
+def _with_outcome(event: JobEvent, outcome: Outcome) -> JobEvent:
+    cause = "" if outcome.cause is Cause.NONE else outcome.cause.value
+    return replace(event, reason=outcome.text, cause=cause, caused_by=outcome.task)
 
 
-def _queue(tasks: list[TaskView], at: float) -> None:
-    state = State.QUEUED
-    for task in tasks:
-        task.state, task.queued_at = state, at
-        if task.next_at is not None:  # Here and below: reading a field is faster than writing it.
-            task.next_at = None
-
-
-def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
-    state = State.RUNNING
-    for task in tasks:
-        task.state, task.attempt, task.node = state, attempt - task.returns, node
-        task.started_at = at
-        if task.ended_at is not None or task.reason or task.usage:
-            task.ended_at, task.reason, task.usage, task.outcome = None, "", None, PLAIN
-
-
-def _goes_on(dag: DagView, entry: TaskEnded) -> bool:
-    """Whether the dag run starts other tasks after this end."""
-    if entry.state is not State.FAILED or dag.spec is None:
-        return False
-    return dag.keep_going or (entry.task >= len(dag.spec.tasks) and dag.spec_of(entry.task).skip_failed)
-
-
-def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
-    task = dag.tasks[entry.task]
-    is_mapped = dag.is_mapped(entry.task)
-    if not entry.retry and not task.state.is_final:
-        dag.counts.end(entry, is_mapped=is_mapped)
-    task.attempt, task.node = entry.attempt - task.returns if entry.attempt else task.attempt, entry.node or task.node
-    task.started_at = entry.started_at or task.started_at
-    task.outcome = _sanitize(read_outcome(entry))
-    if task.outcome.cause is Cause.LEFT_OUT:  # Its job has only looked at its row.
-        task.attempt, task.node, task.started_at = 0, "", None
-    task.ended_at = entry.ended_at or at
-    task.reason, task.usage = task.outcome.text, entry.usage
-    dag.notes = merged(dag.notes, task.outcome.notes)
-    task.state = State.QUEUED if entry.retry else entry.state
-    if is_mapped and entry.state is State.COMPLETED and entry.rows is None and task.instances is None:
-        task.state, task.reason = State.STOPPED, "no instance was started, because its run was ending"
-    if entry.retry:
-        task.first_started_at = task.first_started_at or task.started_at
-    if entry.retry and entry.needs:
-        task.needs, task.raises = entry.needs, task.raises + (entry.state is not State.LOST)
-    elif entry.retry and entry.state is State.FAILED and not entry.is_excused:
-        task.failures += 1
-        task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
-    if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None and not _goes_on(dag, entry):
-        dag.stopping = Stopping(
-            with_note(f"task {task.name!r} {task.state.value}: {task.reason}", task.label), task.ended_at
-        )
-    if entry.rows is not None:
-        first, count = len(dag.tasks), len(entry.rows)
-        task.instances, task.links = range(first, first + count), entry.links
-        dag.inputs[task.name] = entry.inputs
-        if entry.links is None and entry.follows:
-            task.links = dict.fromkeys(dag.spec_of(entry.task).follows)
-        dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
-        for instance, label in zip(dag.tasks[first:], entry.labels.split("\n"), strict=False):
-            instance.label = label
-        for instance in dag.tasks[first:] if dag.spec_of(entry.task).at_most_once else ():
-            instance.at_most_once = True
-        if limit := dag.spec_of(entry.task).limit:
-            for instance in dag.tasks[first:]:
-                instance.limit = limit
-        if first_needs(spec := dag.spec_of(entry.task)):
-            for instance, needs in zip(
-                dag.tasks[first:], of_rows(spec, entry.needs) or [spec.needs] * count, strict=False
-            ):
-                instance.needs = needs
-    task.is_reused = dag.started_at is None
-
-
-def _end_pack(dag: DagView, entry: PackEnded, at: float) -> None:
-    """The same as `_end` for each of its tasks."""
-    state, is_reused, tasks = State.COMPLETED, dag.started_at is None, dag.tasks
-    attempt, node = entry.attempt, entry.node
-    dag.counts.done += len(entry.tasks)
-    for index, started_at, ended_at in zip(entry.tasks, entry.started_at, entry.ended_at, strict=False):
-        task = tasks[index]
-        task.state, task.started_at, task.ended_at = state, started_at or task.started_at, ended_at or at
-        if (
-            task.attempt != attempt - task.returns
-            or task.node != node
-            or task.reason
-            or task.is_reused is not is_reused
-        ):
-            task.attempt, task.node = attempt - task.returns if attempt else task.attempt, node or task.node
-            task.reason, task.is_reused = "", is_reused
+def _stops_dag(dag: DagView, task: int) -> bool:
+    """Whether the dag run starts no other task, now that an attempt at this task has ended."""
+    state = dag.tasks[task].state
+    if state is not State.FAILED:
+        return state is State.ABORTED
+    is_instance = dag.place(task)[1] is not None
+    return not (dag.keep_going or (is_instance and dag.spec_of(task).skip_failed))
 
 
 def _of_dag(event: type[JobEvent], dag: DagView, at: float, workflow_run: RunId) -> JobEvent:

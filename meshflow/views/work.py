@@ -1,21 +1,20 @@
 """Which tasks of a run are work. Splits and MeshFlow's own tasks are not, and a kept task has done none."""
 
-import re
 from typing import NamedTuple
 
 from meshflow.protocol.graph import Tasks, TaskSpec
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.views.run import RunView
 
-
-def is_kept(reason: str) -> bool:
-    """Whether a task that has completed with this reason has used an earlier result."""
-    return reason.startswith("cached")
+NOT_STARTED = (Cause.LEFT_OUT, Cause.UPSTREAM_FAILED, Cause.RUN_STOPPED, Cause.RUN_ABORTED)
 
 
-def without_repeated_error(reason: str) -> str:
+def without_repeated_error(outcome: Outcome) -> str:
     """The reason of a task. If it was not started, this names the failed task, which shows its error itself."""
-    return re.sub(r"^(not started: task .*? (failed|aborted)): .*", r"\1", reason)
+    if outcome.task and outcome.cause in NOT_STARTED:
+        return f"not started: task {outcome.task!r} {'aborted' if outcome.cause is Cause.RUN_ABORTED else 'failed'}"
+    return outcome.text
 
 
 class Work(NamedTuple):
@@ -40,7 +39,7 @@ def work_of(view: RunView) -> Work:
             if shape.is_builtin:
                 continue
             for task in [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]:
-                if task.state is State.COMPLETED and (task.is_reused or is_kept(task.reason)):
+                if task.state is State.COMPLETED and (task.is_reused or task.outcome.cause is Cause.CACHED):
                     kept += 1
                 elif task.attempt and not task.is_reused:
                     ran += 1

@@ -8,7 +8,7 @@ class MissingFile(WorkflowError):
 
     def __init__(self, message: str = "", *, is_host_fault: bool = True) -> None:
         super().__init__(message)
-        self.is_host_fault = is_host_fault
+        self._is_host_fault = is_host_fault
 
 
 class FileChanged(WorkflowError):
@@ -18,10 +18,10 @@ class FileChanged(WorkflowError):
 class DiskFull(WorkflowError):
     """The disk with the working folders of steps is full."""
 
-    is_host_fault = True
+    _is_host_fault = True
 
 
 class VolumeFailed(WorkflowError):
     """A volume cannot be reached, or refuses a request."""
 
-    is_host_fault = True
+    _is_host_fault = True

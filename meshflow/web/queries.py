@@ -34,9 +34,11 @@ from meshflow.client.pools import pools_of
 from meshflow.client.run_search import RunSearch, all_runs
 from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.core.reasons import failures
+from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import MEMORY, amounts_of, cpus_of
 from meshflow.session.runs.explanation import (
@@ -53,7 +55,7 @@ from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
 from meshflow.views.timeline import Bar, Span, bars, lanes
 from meshflow.web.sources import sources
-from meshflow.web.views import CachedRun, ViewCache
+from meshflow.web.views import CachedRun, ViewCache, outcome_parts
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -207,10 +209,11 @@ def runs(context: QueryContext, request: QueryRequest) -> Document:
 
 def _list_item(context: QueryContext, record: RunRecord, summary: RunSummary) -> Document:
     """A run for a list; without its arguments and times, if it cannot be shown with them."""
+    outline = {"summary": sanitize(read_outcome(record)).summary}
     with suppress(Exception):
-        return run_document(record, context.client.mesh.node_name, summary)
+        return run_document(record, context.client.mesh.node_name, summary) | outline
     bare = RunRecord(record.run, record.name, record.workflow, record.queue, state=record.state, reason=record.reason)
-    return run_document(bare)
+    return run_document(bare) | outline
 
 
 def _search_text(record: RunRecord) -> str:
@@ -273,7 +276,8 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
 def _first_failure(view: "RunView") -> Document | None:
     """The task that the explanation of an ended run names first."""
     for name, failed in failures(view.dags):
-        return task_document(view.dags[name], cast("TaskView", failed))
+        task = cast("TaskView", failed)
+        return task_document(view.dags[name], task) | outcome_parts(task.outcome)
     return None
 
 
@@ -290,6 +294,7 @@ def tasks(context: QueryContext, request: QueryRequest) -> Document:
         items = [
             (own := task_document(dag, task))
             | {"reason": waits.get((dag.name, task.name)) or own["reason"], "run": view.run}
+            | {"summary": waits.get((dag.name, task.name)) or dag.summarize(task).outcome.summary}
             for dag, task in islice(selected, _limit(request, _MAX_TASKS, 200))
         ]
     return listing("tasks", items, total=sum(len(each) for _, each in found), mapped=mapped)

@@ -15,12 +15,13 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from meshflow.client.documents import Document, elapsed, instant
+from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.views.follower import Follower, RunUpdate
-from meshflow.views.run import TaskView
+from meshflow.views.run import TaskView, event_outcome
 from meshflow.views.timeline import Span, spans_in
 
 if TYPE_CHECKING:
@@ -84,7 +85,12 @@ class CachedRun:
             if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
                 own.append(
                     _attempt_event(
-                        event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason
+                        event.attempt,
+                        event.word,
+                        event.hostname,
+                        event.event_time,
+                        event.duration,
+                        event_outcome(event),
                     )
                 )
         return found
@@ -98,6 +104,11 @@ class CachedRun:
         return self._documents[name]
 
 
+def outcome_parts(outcome: Outcome) -> Document:
+    """The parts of a `reason` that the dashboard shows separately; nothing if there is no reason."""
+    return {"summary": outcome.summary, "details": outcome.details} if outcome.text else {}
+
+
 def _word(task: TaskView) -> str:
     """The state of a task, as events call it."""
     return "succeeded" if task.state is State.COMPLETED else task.state.value
@@ -106,16 +117,21 @@ def _word(task: TaskView) -> str:
 def _only_attempt(task: TaskView) -> list[Document]:
     if task.is_reused:
         return []
-    end = _attempt_event(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)
+    end = _attempt_event(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.outcome)
     return (
         [end] if task.started_at is None else [_attempt_event(task.attempt, "started", task.node, task.started_at), end]
     )
 
 
 def _attempt_event(
-    attempt: int, event: str, node: str, at: float | datetime | None, duration_s: float | None = None, reason: str = ""
+    attempt: int,
+    event: str,
+    node: str,
+    at: float | datetime | None,
+    duration_s: float | None = None,
+    outcome: Outcome = PLAIN,
 ) -> Document:
-    more = {"duration_s": duration_s, "reason": reason or None}
+    more = {"duration_s": duration_s, "reason": outcome.text or None, **outcome_parts(outcome)}
     return {"attempt": attempt, "event": event, "node": node or None, "at": instant(at), **more}
 
 

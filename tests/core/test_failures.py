@@ -77,7 +77,7 @@ def test_retry_repeats_the_merge_but_not_the_split_of_a_following_map():
     history = History("d:1", SKIPPING)
     blocked = TaskEnded(B0, 0, State.STOPPED)
     for entry in (split(A), failed(A0), ended(A1), split(B, follows=True), blocked, ended(B1), ended(SUM)):
-        history.read(entry)
+        history.read([entry])
     assert [*history.incomplete()] == [SUM]
 
 

@@ -8,7 +8,9 @@ import pytest
 
 from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, failures, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
-from meshflow.protocol.records import State
+from meshflow.protocol.outcome_adapter import read_outcome, read_run_reason
+from meshflow.protocol.outcomes import PLAIN
+from meshflow.protocol.records import State, TaskEnded
 from meshflow.views.run import DagView, RunView, TaskView
 from tests.core.builders import dag
 
@@ -19,6 +21,10 @@ NOW = 1000.0
 
 def waiting(**fields: object) -> TaskView:
     """A task that waits for a slot."""
+    if "reason" in fields:
+        fields["outcome"] = read_outcome(
+            TaskEnded(0, 0, fields.get("state", State.FAILED), reason=fields.pop("reason"))
+        )
     return replace(TaskView("fit", "task", State.QUEUED, queued_at=900.0), **fields)
 
 
@@ -106,7 +112,10 @@ def test_each_state_of_a_run_has_a_reason() -> None:
     assert (later.code, later.until) == ("scheduled_later", 5000.0)
     assert codes(of_run(a_run(state=State.RUNNING), [IDLE], NOW, "disk full")) == ("store_unreachable", [])
     assert codes(of_run(a_run(state=State.COMPLETED), [], NOW)) == ("completed", [])
-    assert codes(of_run(a_run(state=State.CANCELLED, reason="enough"), [], NOW)) == ("ended_early", [])
+    assert codes(of_run(a_run(state=State.CANCELLED, outcome=read_run_reason(State.CANCELLED, "enough")), [], NOW)) == (
+        "ended_early",
+        [],
+    )
 
 
 def test_reason_of_active_run_includes_its_causes() -> None:
@@ -125,7 +134,11 @@ def test_reason_of_active_run_includes_its_causes() -> None:
 def test_a_run_that_failed_names_the_task() -> None:
     part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.FAILED)
     part.tasks = [waiting(state=State.FAILED, reason="ValueError: no"), waiting(state=State.STOPPED)]
-    reason = of_run(a_run(state=State.FAILED, reason="task 'fit' failed", dags={"d:1": part}), [], NOW)
+    reason = of_run(
+        a_run(state=State.FAILED, outcome=read_run_reason(State.FAILED, "task 'fit' failed"), dags={"d:1": part}),
+        [],
+        NOW,
+    )
     assert codes(reason) == ("failed", ["failed"])
 
 
@@ -174,7 +187,7 @@ def test_a_run_that_was_asked_to_end_or_has_a_failed_task_is_stopping() -> None:
 
 def test_failure_of_a_sub_dag_comes_before_that_of_the_task_that_waits_for_it() -> None:
     dags = {
-        name: SimpleNamespace(tasks=[waiting(state=State.FAILED, ended_at=at)], reason="")
+        name: SimpleNamespace(tasks=[waiting(state=State.FAILED, ended_at=at)], outcome=PLAIN)
         for name, at in (("main:1", 902.0), ("sub:2", 901.0))
     }
     assert [name for name, _ in failures(dags)] == ["sub:2", "main:1"]
@@ -184,5 +197,5 @@ def test_the_task_that_the_reason_names_is_the_first_failure() -> None:
     tasks = [waiting(state=State.FAILED) for _ in range(5)]
     for number, task in enumerate(tasks):
         task.name = f"fit[{number}]"
-    dag = SimpleNamespace(tasks=tasks, reason="task 'fit[4]' failed: no peak")
+    dag = SimpleNamespace(tasks=tasks, outcome=read_run_reason(State.FAILED, "task 'fit[4]' failed: no peak"))
     assert [task.name for _, task in failures({"main:1": dag})] == ["fit[4]", "fit[0]", "fit[1]"]

@@ -158,6 +158,7 @@ def again(plan: Plan) -> dict[str, str]:
     return {each.task: each.why for each in plan.again}
 
 
+UNOBSERVED_NODE = "a node of version 0.1.0 does not record what its tasks use, so a retry runs all tasks again"
 LINE = made("a b c", "a>b b>c")
 BROKEN = (started(0), ended(0), started(1), ended(1), started(2), ended(2, FAILED))
 
@@ -287,7 +288,7 @@ def test_rerun_reason_names_changed_fingerprint_parts() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "log"), [(replace(LINE, ingredients=None), BROKEN), (LINE, (Noted(dependencies.UNOBSERVED_NODE), *BROKEN))]
+    ("spec", "log"), [(replace(LINE, ingredients=None), BROKEN), (LINE, (Noted(UNOBSERVED_NODE), *BROKEN))]
 )
 def test_results_of_0_1_0_without_recorded_usage_are_recomputed(spec, log) -> None:
     plan, _ = Story({"d:1": log}, spec).retry(LINE)

@@ -4,6 +4,8 @@ import random
 
 import pytest
 
+from meshflow.core.retry.changes import Translation
+from meshflow.core.retry.history import History
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.graph import DagSpec
@@ -15,9 +17,9 @@ FAILED, STOPPED, SKIPPED = State.FAILED, State.STOPPED, State.SKIPPED
 
 def past(spec: DagSpec, *entries: Entry) -> PreviousDag:
     """A dag run whose log was read."""
-    found = PreviousDag(spec)
-    for entry in entries:
-        found.read(entry)
+    found, history = PreviousDag(spec), History("d:1", spec)
+    history.read(entries)
+    found.take_over(history, Translation(history, spec, spec).numbers)
     return found
 
 
@@ -74,7 +76,9 @@ def test_task_with_lost_value_is_kept_only_with_its_recomputed_result() -> None:
     again = past(FAN, blob(0), ended(1), ValuesLost((0,)), ended(0, attempt=2), ended(2, FAILED))
     assert kept(again) == "a b"
     assert again.open() == {}
-    assert [again.keeps(ended(0), place) for place in (0, 3)] == [False, True]
+    history = History("d:1", FAN)
+    history.read([blob(0), ended(1), ValuesLost((0,)), ended(0, attempt=2)])
+    assert history.keepable_end(0).position == 2
 
 
 def test_skipped_task_is_reevaluated_if_a_parent_reruns() -> None:

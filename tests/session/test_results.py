@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from meshflow.ids import NodeId, RunId, dag_run_id
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 from meshflow.session.runs.results import find_result
@@ -96,7 +97,7 @@ def test_result_of_failed_task_raises_with_reason() -> None:
 )
 def test_result_of_unfinished_task_raises_not_found(task: str, told: str) -> None:
     ran = view("d")
-    ran.dags["d:1"].tasks[-1].reason = "no parent selected it"
+    ran.dags["d:1"].tasks[-1].outcome = Outcome(Cause.NOT_SELECTED, "no parent selected it")
     with pytest.raises(NotFound, match=told):
         find_result(Store().ask, ran, task)
 

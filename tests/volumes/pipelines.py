@@ -4,8 +4,8 @@ from collections import Counter
 from pathlib import Path
 
 from meshflow import dry_run, workflow
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State
-from meshflow.views.work import is_kept
 from meshflow.volumes import Volume
 from tests.patience import PATIENCE_S
 
@@ -61,4 +61,4 @@ def ran(run):
     (dag,) = run.view().dags.values()
     tasks = [each for at, each in enumerate(dag.tasks) if not dag.is_mapped(at) and not dag.spec_of(at).is_builtin]
     done = [each for each in tasks if each.state is State.COMPLETED and not each.is_reused]
-    return Counter(each.name.partition("[")[0] for each in done if not is_kept(each.reason))
+    return Counter(each.name.partition("[")[0] for each in done if each.outcome.cause is not Cause.CACHED)

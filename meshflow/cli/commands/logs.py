@@ -15,6 +15,7 @@ from meshflow.cli.output import colored, print_json
 from meshflow.client.documents import event_document, line_document, listing
 from meshflow.client.exit_codes import exit_code_for_state
 from meshflow.core.reasons import failure_lines
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.runs.explanation import last_output
 from meshflow.session.runs.logs import is_part_of, is_selected, stored_lines
@@ -112,6 +113,8 @@ def _failures(run: "RunHandle", task: str | None, attempt: int | None) -> "Itera
 
 def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output: str) -> None:
     """Print each failed attempt, with its node, the reason, the traceback and its last output."""
+    from meshflow.views.run import event_outcome
+
     found = sorted(_failures(run, task, attempt), key=lambda each: each[1].event_time)
     failed = [event for _, event in found]
     if task is not None and not failed:
@@ -119,7 +122,7 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
     words = (last_output(own, f"{event.dag}/{event.name}", event.attempt) for own, event in found)
     if output == "json":
         items = [
-            event_document(event) | {"traceback": event.reason.partition("\n")[2] or crash or None, "last_output": last}
+            event_document(event) | {"traceback": event_outcome(event).details or crash or None, "last_output": last}
             for event, (crash, last) in zip(failed, words, strict=True)
         ]
         print_json(listing("events", items))
@@ -130,7 +133,7 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
         name = f"{event.dag}/{event.name} {event.label}".rstrip()
         within = "" if event.workflow_id == run.id else f", in run {event.workflow_id}"
         echo(f"{name}{number} {colored(event.word)} on {event.hostname} at {at}{within}")
-        summary, _, details = event.reason.partition("\n")
+        summary, details = event_outcome(event).summary, event_outcome(event).details
         text = details if summary in details else f"{summary}\n{details or crash}"
         echo("\n".join(failure_lines(text, last)))
     if not failed:
@@ -172,5 +175,5 @@ def _no_output_message(record: RunRecord, task: str | None, attempt: int | None)
     if not record.state.is_final or record.state is State.COMPLETED:
         return text
     ended = "was cancelled" if record.state is State.CANCELLED else record.state.value
-    reason = f": {first}" if (first := record.reason.partition("\n")[0]) else ""
+    reason = f": {first}" if (first := read_outcome(record).summary) else ""
     return f"{text}, which {ended}{reason}\n  more: meshflow status {record.run}"

@@ -178,7 +178,7 @@ def _task_table(rows: Sequence[tuple[str, ...]]) -> None:
 
 
 def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str) -> None:
-    first, _, traceback = view.reason.partition("\n")
+    first, traceback = view.outcome.summary, view.outcome.details
     echo(f"{view.run}  {view.name}  {colored(summary.state)}" + (f": {first}" if first else ""))
     if traceback:
         echo(traceback)
@@ -216,8 +216,8 @@ def _rows(
     for own in tasks:
         task = dag.summarize(own) if own.instances else own
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
-        reason = (waits and waits.get((dag.name, task.name))) or task.reason or ("reused" if task.is_reused else "")
-        reason = without_repeated_error(reason)
+        reason = (waits and waits.get((dag.name, task.name))) or without_repeated_error(task.outcome)
+        reason = reason or ("reused" if task.is_reused else "")
         state = task.state._value_  # `value` is a property, which large runs would feel.
         rows.append(
             (f"  {task.name}", state, task.node, str(task.attempt or ""), task.queue, seconds(took), task.label, reason)

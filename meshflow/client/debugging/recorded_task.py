@@ -13,8 +13,9 @@ from meshflow.client.debugging.edited_classes import dump_classes
 from meshflow.client.program_values import ARGUMENT
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
-from meshflow.core.retry.changes import CHANGED, align_fingerprints, changes
+from meshflow.core.retry.changes import CodeChange, align_fingerprints, code_changes
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.task_table import attempt_rows
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
@@ -28,6 +29,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
@@ -105,13 +107,19 @@ def find_call(run: RunHandle, name: str | None) -> tuple[str | None, int | None]
     return name, None
 
 
+class _LastAttempt(NamedTuple):
+    node: str
+    dependencies: bytes
+
+
 class _Fold(DagRun):
-    """Notes the inputs of tasks at their ends, after which a run forgets them."""
+    """Replays the scheduler to find the inputs that it has given to tasks, and that it forgets at their ends."""
 
     def __init__(self, spec: DagSpec, *, keep_going: bool, is_wanted: Callable[[int], bool]) -> None:
         super().__init__(spec, keep_going=keep_going)
         self._is_noted = is_wanted
         self.given: dict[int, tuple[Input, ...]] = {}
+        self.last_attempts: dict[int, _LastAttempt] = {}
 
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
         if self._is_noted(entry.task) and all(parent in self.ends for parent, _ in self.parents(entry.task)):
@@ -144,7 +152,7 @@ class RecordedTask:
     is_edited: bool
     """Whether the code was loaded again."""
     is_at_most_once: bool
-    reason: str
+    outcome: Outcome
     failed_on: str
     """The node on which it has failed; empty: none."""
     label: str
@@ -218,6 +226,9 @@ class RecordedDag:
             for batch in batches:
                 for entry in batch.entries:
                     fold.apply(entry)
+                for row in attempt_rows(batch.entries):
+                    if row.is_last:
+                        fold.last_attempts[row.task] = _LastAttempt(row.node, row.dependencies)
             since = batches[-1].seq + 1
         return fold
 
@@ -233,11 +244,11 @@ class RecordedDag:
             code=self._code,
             is_edited=False,
             is_at_most_once=shape.at_most_once,
-            reason=self.view.tasks[place].reason,
+            outcome=self.view.tasks[place].outcome,
             failed_on=self.view.tasks[place].node if self.view.tasks[place].state is State.FAILED else "",
             label=self.view.tasks[place].label,
             attempt_name=self._attempt_name(place),
-            used=decode(fold.ends[place].dependencies if place in fold.ends else b"").dependencies,
+            used=decode(fold.last_attempts[place].dependencies if place in fold.last_attempts else b"").dependencies,
         )
 
     def _job(self, fold: _Fold, place: int) -> SingleJob:
@@ -300,11 +311,13 @@ class RecordedDag:
                 f"the edited workflow has no task {task.defined_as!r} with the inputs that it had in the run; {advice}"
             )
         changed = _changes(old, dag.spec)
-        change, parents = changed.get(task.defined_as, ""), sorted(wiring[1] & changed.keys())
-        if parents and (ARGUMENT in change or name != task.defined_as):  # They may be those of another element.
+        change, parents = changed.get(task.defined_as), sorted(wiring[1] & changed.keys())
+        ingredients = change.ingredients if change else ()
+        has_other_arguments = any(each.startswith(ARGUMENT) for each in ingredients)
+        if parents and (has_other_arguments or name != task.defined_as):  # They may be those of another element.
             raise UsageError(
-                f"since the run, task {task.defined_as!r} has {change}, and {listed(parents)} before it has "
-                f"changed too, so its inputs would not fit together; {advice}"
+                f"since the run, task {task.defined_as!r} has {change or 'changed'}, and {listed(parents)} "
+                f"before it has changed too, so its inputs would not fit together; {advice}"
             )
         if name != task.defined_as:
             self._tell(f"since the run, the task has changed, and with its arguments it is now named {name!r}")
@@ -318,7 +331,7 @@ class RecordedDag:
         is_same = not change and edited.snapshot is not None and edited.snapshot.name == self.run.record.snapshot
         before, own = _task_named(old, task.defined_as), _task_named(dag.spec, name)
         has_other_list = before.fingerprint.partition(OF_LISTS)[2] != own.fingerprint.partition(OF_LISTS)[2]
-        if isinstance(task.job, InstanceJob) and (has_other_list or "its lists" in change):
+        if isinstance(task.job, InstanceJob) and (has_other_list or "its lists" in ingredients):
             self._tell("note: its list has changed, but it gets the element of the run; a retry uses the new ones")
         script = getattr(edited.recipe and edited.recipe.workflow, "script", None)
         return dataclasses.replace(
@@ -344,16 +357,20 @@ def _used_before(fold: _Fold, place: int) -> tuple[Dependency, ...]:
     for each in found:  # It grows.
         parents = [parent for parent, _ in fold.parents(each)[:_MAX_ANCESTORS] if parent not in found]
         found += parents[: _MAX_ANCESTORS - len(found)]
-    ends = [fold.ends[each] for each in found[1:] if each in fold.ends]
+    ends = [fold.last_attempts[each] for each in found[1:] if each in fold.last_attempts]
     return tuple(dependency for end in ends for dependency in decode(end.dependencies).dependencies)
 
 
 def _packages_of_process(fold: _Fold, place: int) -> set[Dependency]:
     """Only the first task with some code in a process notes the versions of its packages."""
-    if place not in fold.ends:
+    if place not in fold.last_attempts:
         return set()
-    node, payload = fold.ends[place].node, fold.tasks.shapes[place].payload
-    alike = [end for each, end in fold.ends.items() if (end.node, fold.tasks.shapes[each].payload) == (node, payload)]
+    node, payload = fold.last_attempts[place].node, fold.tasks.shapes[place].payload
+    alike = [
+        end
+        for each, end in fold.last_attempts.items()
+        if (end.node, fold.tasks.shapes[each].payload) == (node, payload)
+    ]
     records = {end.dependencies for end in alike if may_have(end.dependencies, Kind.PACKAGE)}
     return {each for record in records for each in decode(record).dependencies if each.kind is Kind.PACKAGE}
 
@@ -391,10 +408,10 @@ def _task_named(spec: DagSpec, name: str) -> TaskSpec:
     return next(each for each in spec.tasks if each.name == name)
 
 
-def _changes(old: DagSpec, new: DagSpec) -> dict[str, str]:
+def _changes(old: DagSpec, new: DagSpec) -> dict[str, CodeChange]:
     """What differs in the code or the arguments of tasks, by their names."""
-    reasons = changes(align_fingerprints(old, new), new)
-    return {new.tasks[place].name: reason for place, reason in reasons.items() if reason.startswith(CHANGED)}
+    changed = code_changes(align_fingerprints(old, new), new)
+    return {new.tasks[place].name: change for place, change in changed.items()}
 
 
 def _wiring(spec: DagSpec, name: str) -> tuple[object, set[str]] | None:

@@ -9,8 +9,8 @@ from meshflow.client.debugging.inputs import Consent, with_inputs
 from meshflow.client.debugging.recorded_task import Caller, RecordedDag, RecordedTask, Tell, find_call, find_task
 from meshflow.client.debugging.replay import replaying
 from meshflow.errors import UsageError
+from meshflow.protocol.outcomes import Cause
 from meshflow.session.runs.handle import RunHandle
-from meshflow.views.work import is_kept
 
 _log = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ def prepare(
     task = dataclasses.replace(dag.task(place, same_code=same_code), call=call)
     if call:
         tell("note: the calls before it in its task are left out, so it gets other random numbers than in the run")
-    if is_kept(task.reason):
+    if task.outcome.cause is Cause.CACHED:
         tell("note: its result was kept from an earlier run, so it may get other random numbers than it had then")
     return with_inputs(dag, task, consent), dag.caller
 

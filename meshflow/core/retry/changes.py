@@ -10,30 +10,19 @@ The old log is then read as if the dag had always been as it is now, and as if t
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from graphlib import TopologicalSorter
 
-from meshflow.core.retry.history import Numbering
-from meshflow.core.run.packs import expand_packs
+from meshflow.core.retry.history import History
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
-    Batch,
     RunRecord,
-    SingleEntry,
-    State,
-    Stop,
-    StopAsked,
-    TaskEnded,
-    TaskStarted,
-    Value,
-    ValuesLost,
 )
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import Struct, field, replace
 
 NOT_COMPLETED = "did not complete"
 NEW = "new"
-CHANGED = "changed"
 OTHER_INPUTS = "has other parents"
 OTHER_SUCCESSORS = "selected from other successors"
 DAG_CHANGED = "started a dag that has changed"
@@ -139,12 +128,13 @@ def changes(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> dict[i
     numbers = {task.name: number for number, task in enumerate(old.tasks)}
     before, now = parents_of(old), parents_of(new)
     found: dict[int, str] = {}
+    edited = code_changes(old, new)
     for number, task in enumerate(new.tasks):
         known = numbers.get(task.name)
         if known is None:
             found[number] = NEW
         elif not _is_same(old.tasks[known], task):
-            found[number] = _difference(old, old.tasks[known].fingerprint, new, task.fingerprint)
+            found[number] = str(edited.get(number, OTHER_LIST))
         elif before[known] != now[number]:
             found[number] = OTHER_INPUTS
     if limited:
@@ -161,19 +151,39 @@ def _is_same(old: TaskSpec, new: TaskSpec) -> bool:
     return bool(new.fingerprint) and old.fingerprint == new.fingerprint and options
 
 
-def _difference(old: DagSpec, before: str, new: DagSpec, now: str) -> str:
-    """The reason for a task with these two fingerprints."""
-    if before != now and has_same_code(before, now):
-        return OTHER_LIST
-    first, second = (old.ingredients or {}).get(before), (new.ingredients or {}).get(now)
+class CodeChange(Struct):
+    """A change of the code, the arguments or the options of a task."""
+
+    ingredients: tuple[str, ...] = ()
+    """The names of the parts of its fingerprint that differ, as far as they are known."""
+
+    def __str__(self) -> str:
+        names = self.ingredients
+        more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
+        named = ", ".join(filter(None, names[:_MAX_NAMED]))
+        return f"changed: {named}{more}" if named else "changed"
+
+
+def code_changes(old: DagSpec, new: DagSpec) -> dict[int, CodeChange]:
+    """The tasks of `new` that differ from their namesakes in `old` by more than the lists of a map."""
+    namesakes = {task.name: task for task in old.tasks}
+    found: dict[int, CodeChange] = {}
+    for number, task in enumerate(new.tasks):
+        earlier = namesakes.get(task.name)
+        if earlier is None or _is_same(earlier, task):
+            continue
+        before, now = earlier.fingerprint, task.fingerprint
+        if before == now or not has_same_code(before, now):
+            found[number] = _difference((old.ingredients or {}).get(before), (new.ingredients or {}).get(now))
+    return found
+
+
+def _difference(first: Mapping[str, str] | None, second: Mapping[str, str] | None) -> CodeChange:
     if not first or not second:
-        return CHANGED
+        return CodeChange()
     names = [name for name in {**second, **first} if first.get(name) != second.get(name)]
     # A function that has changed may use other things than before.
-    names = [name for name in names if name in first and name in second] or names
-    more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
-    named = ", ".join(filter(None, names[:_MAX_NAMED]))
-    return f"{CHANGED}: {named}{more}" if named else CHANGED
+    return CodeChange(tuple([name for name in names if name in first and name in second] or names))
 
 
 def has_same_code(before: str, now: str) -> bool:
@@ -211,70 +221,26 @@ def downstream_of(spec: DagSpec, tasks: Collection[int]) -> list[int]:
 
 
 class Translation:
-    """Translates the log of a dag run into a log for the changed dag. All entries must be passed in order."""
+    """The numbers that the tasks and instances of an old dag run have in the changed dag."""
 
-    def __init__(self, old: DagSpec, new: DagSpec, rerun: Collection[int], instances: Collection[int] = ()) -> None:
-        """`rerun` are the tasks of `new` that run again, independent of the log, and `instances` those of the old run
-        that do."""
+    def __init__(self, history: History, old: DagSpec, new: DagSpec, rerun: Collection[int] = ()) -> None:
+        """`old` has the current names of the old tasks. `rerun` are the tasks of `new` that run again, so their old
+        instances no longer exist."""
         places = {task.name: number for number, task in enumerate(new.tasks)}
-        self._is_needed = bool(rerun or instances) or [task.name for task in old.tasks] != list(places)
-        self._old = Numbering(old)
-        self._new = new
-        self._rerun, self._instances = rerun, instances
-        self._numbers = {number: places[task.name] for number, task in enumerate(old.tasks) if task.name in places}
-        """The current numbers of the tasks and instances of the old run. Tasks that no longer exist are left out."""
-        self._new_count = len(new.tasks)
-        self.ran: dict[str, None] = {}
-        """The names of instances that may run at most once, have run, and will be created again."""
-
-    def read(self, batches: Sequence[Batch]) -> Iterator[SingleEntry]:
-        """Translate the next batches for the current version of the dag."""
-        entries = (entry for batch in batches for entry in expand_packs(batch.entries))
-        return (each for entry in entries for each in self._translated(entry)) if self._is_needed else entries
+        self.numbers = {number: places[task.name] for number, task in enumerate(old.tasks) if task.name in places}
+        """`{old number: current number}`. Tasks that no longer exist are left out."""
+        self.ran: list[str] = []
+        """The names of instances that may run at most once, may have run, and will be created again."""
+        count = len(new.tasks)
+        for mapped, instances in history.instances.items():
+            number = self.numbers.get(mapped)
+            if number is not None and number not in rerun:
+                self.numbers.update(zip(instances, range(count, count + len(instances)), strict=True))
+                count += len(instances)
+            elif number is not None and new.tasks[number].at_most_once:
+                ran = [index for index, instance in enumerate(instances) if history.may_have_run(instance)]
+                self.ran += [instance_name(new.tasks[number].name, index) for index in ran]
 
     def number(self, task: int) -> int | None:
         """The current number of a task or instance of the old run; None: it no longer exists."""
-        return self._numbers.get(task) if self._is_needed else task
-
-    def _translated(self, entry: SingleEntry) -> Iterator[SingleEntry]:
-        match entry:
-            case TaskStarted(task=task):
-                if (number := self._number(task)) is not None:
-                    yield entry if number == task else replace(entry, task=number)
-            case TaskEnded():
-                yield from self._end(entry)
-            case ValuesLost(tasks=tasks):
-                numbers = [self._numbers[task] for task in tasks if task in self._numbers]
-                yield ValuesLost(tuple(numbers))
-            case _:
-                yield entry
-
-    def _end(self, end: TaskEnded) -> Iterator[SingleEntry]:
-        number = self._number(end.task)
-        if end.rows is not None and end.task not in self._old.instances:
-            self._add_instances(end.task, number, len(end.rows))
-        if end.state in (State.FAILED, State.ABORTED) and not end.retry:
-            yield StopAsked(Stop.STOP, end.state, "")  # Tasks that stop after this have not ended by themselves.
-        if number is None:
-            return
-        if (number in self._rerun or end.task in self._instances) and not end.retry:
-            if end.attempt:  # For a task that may run at most once, it matters that it ran.
-                yield TaskEnded(number, end.attempt, State.CANCELLED, Value())
-            return
-        yield end if number == end.task else replace(end, task=number)
-
-    def _number(self, task: int) -> int | None:
-        if task not in self._numbers:
-            self._note_ran(*self._old.place(task))
-        return self._numbers.get(task)
-
-    def _note_ran(self, mapped: int, index: int | None) -> None:
-        number = self._numbers.get(mapped)
-        if index is not None and number is not None and self._new.tasks[number].at_most_once:
-            self.ran[instance_name(self._new.tasks[number].name, index)] = None
-
-    def _add_instances(self, mapped: int, number: int | None, count: int) -> None:
-        added = self._old.split(mapped, count)
-        if number is not None and number not in self._rerun:
-            self._numbers.update(zip(added, range(self._new_count, self._new_count + count), strict=True))
-            self._new_count += count
+        return self.numbers.get(task)

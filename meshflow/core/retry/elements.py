@@ -5,13 +5,14 @@ under a digest of its row. The new instance looks for it there, and checks its d
 (`processes/runner/cache_client.py`).
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from meshflow.core.retry.history import History
+from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Kind
-from meshflow.protocol.records import SingleEntry, State, TaskEnded, Value
+from meshflow.protocol.records import Entry, State, Value
 
 MAX_VALUE_BYTES = 32 * 1024 * 1024
 """A larger result does not fit into the answer to a task process."""
@@ -24,7 +25,7 @@ class ReusableResult(NamedTuple):
     row: bytes
     element: bytes | None
     """The result of the instance that it has followed."""
-    end: TaskEnded
+    end: AttemptRow
 
 
 class InstanceResults:
@@ -36,16 +37,18 @@ class InstanceResults:
         self._history, self._followed, self._excluded = history, followed, excluded
         self._wanted = dict.fromkeys([*followed, *followed.values()])
         self._rows: dict[int, tuple[Value, ...]] = {}
-        self._ends: dict[int, TaskEnded] = {}
+        self._ends: dict[int, AttemptRow] = {}
 
-    def read(self, entry: SingleEntry) -> None:
-        """Process the next entry."""
-        if isinstance(entry, TaskEnded) and entry.state is State.COMPLETED:
-            mapped, index = self._history.place(entry.task)
-            if mapped in self._wanted and index is not None:
-                self._ends[entry.task] = entry
-            elif mapped in self._wanted and entry.rows is not None:
-                self._rows.setdefault(mapped, entry.rows)
+    def read(self, entries: Iterable[Entry]) -> None:
+        """Process the next entries."""
+        for attempt in attempt_rows(entries):
+            mapped, index = self._history.place(attempt.task)
+            if attempt.state is not State.COMPLETED or mapped not in self._wanted:
+                continue
+            if index is not None:
+                self._ends[attempt.task] = attempt
+            elif attempt.split is not None:
+                self._rows.setdefault(mapped, attempt.split.rows)
 
     def reusable(self) -> Iterator[ReusableResult]:
         """The instances that need not run again for the same row."""
@@ -58,7 +61,7 @@ class InstanceResults:
                     yield ReusableResult(mapped, row.inline, None if element is None else element.value.inline, end)
 
 
-def _is_complete(end: TaskEnded) -> bool:
+def _is_complete(end: AttemptRow) -> bool:
     """Whether this end can stand for all that its task has done."""
     kinds = (each.kind for each in dependencies.decode(end.dependencies).dependencies)
     return end.value.size_bytes <= MAX_VALUE_BYTES and not any(kind in (Kind.SET, Kind.PUSH) for kind in kinds)

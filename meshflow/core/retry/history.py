@@ -1,129 +1,127 @@
 """What the log of a dag run says about its tasks, in the numbers of that run."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from meshflow.core.retry.ledger import RecordedAttempt
+from meshflow.core.run.task_table import AttemptRow, Split, TaskTable
 from meshflow.protocol import dependencies
-from meshflow.protocol.graph import DagSpec, instance_name
+from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import (
-    Noted,
-    SingleEntry,
+    Entry,
+    Links,
     State,
-    StopAsked,
-    TaskEnded,
-    TaskStarted,
     Temporary,
-    ValuesLost,
+    Value,
 )
+from meshflow.protocol.structs import Struct
 
 _RESULTS = (State.COMPLETED, State.STOPPED)
 _CUT_OFF = (State.LOST, State.CANCELLED)
 _NOTHING = dependencies.Record("", ())
 
 
-class Numbering:
-    """The numbers of the tasks of a dag run. Instances get the next free ones when their task is split."""
+class KeepableEnd(Struct, gc=False):
+    """An end that a retry may keep (invariant 1 of `reuse.py`). It has no inline values."""
 
-    def __init__(self, spec: DagSpec) -> None:
-        self.spec = spec
-        self.total_count = len(spec.tasks)
-        """The number of tasks, including instances."""
-        self.instances: dict[int, range] = {}
-        """Those of each mapped task."""
-        self._mapped: dict[int, int] = {}
-        """`{instance: its mapped task}`."""
-
-    def split(self, task: int, count: int) -> range:
-        """Add the instances of a mapped task."""
-        added = self.instances[task] = range(self.total_count, self.total_count + count)
-        self.total_count += count
-        self._mapped.update(dict.fromkeys(added, task))
-        return added
-
-    def place(self, task: int) -> tuple[int, int | None]:
-        """The task and None; for an instance, its mapped task and the number of the instance."""
-        mapped = self._mapped.get(task)
-        return (task, None) if mapped is None else (mapped, task - self.instances[mapped].start)
-
-    def name(self, task: int) -> str:
-        """The name of a task or instance."""
-        mapped, index = self.place(task)
-        name = self.spec.tasks[mapped].name
-        return name if index is None else instance_name(name, index)
+    state: State
+    position: int
+    """The index of its row among the `attempt_rows` of the log."""
+    reopened_count: int
+    """How often its task had been opened again before."""
+    blob: Value | None
 
 
-class History(Numbering):
-    """Pass all entries of the log to `read`."""
+class History:
+    """The table of a dag run, and what a retry concludes from its attempts. Pass all entries of the log to `read`."""
 
     def __init__(self, dag_run: str, spec: DagSpec) -> None:
-        super().__init__(spec)
+        self.spec = spec
         self._dag_run = dag_run
+        self._table = TaskTable()
+        self._table.define(spec)
+        self.instances, self.place = self._table.instances, self._table.place
+        self.remade = self._table.remade
+        """The run may have ended before all tasks behind these were opened again."""
         self.following: dict[int, None] = {}
         """The mapped tasks whose instances follow those of their parents."""
-        self.linked: dict[int, None] = {}
-        """Those whose instances have links to them."""
-        self._awaiting: dict[int, None] = {}
-        """Those that had to wait for the results of all rows, so they know nothing of a row that has failed."""
-        self.remade: dict[int, None] = {}
-        """The tasks that were open again for temporary files. The run may have ended before all that follows from them
-        was."""
+        self.linked: dict[int, Links] = {}
+        """The links of the mapped tasks that have some."""
+        self.row_blobs: dict[int, Value] = {}
+        """The rows of instances that are in blobs."""
         self.limited: dict[int, None] = {}
         """The tasks that have selected their successors."""
-        self.is_observed = spec.ingredients is not None
-        """Whether all attempts have recorded their dependencies."""
-        self._is_troubled = False
-        """Whether a task has failed so far, or the run was stopped."""
         self._missing: dict[int, None] = {}
         """The tasks that have ended without a result, and the mapped tasks of such instances."""
         self._completed_late: dict[int, None] = {}
         """The tasks that have completed after the first of these."""
-        self._in_flight: dict[int, None] = {}
+        self._ends: dict[int, KeepableEnd] = {}
+        self._ran: dict[int, None] = {}
         self._attempts: list[RecordedAttempt] = []
+        self._row_count = 0
 
-    def read(self, entry: SingleEntry) -> None:
-        """Process the next entry."""
-        if isinstance(entry, TaskStarted):
-            self._in_flight[entry.task] = None
-        if isinstance(entry, Noted) and entry.text == dependencies.UNOBSERVED_NODE:
-            self.is_observed = False
-        if isinstance(entry, ValuesLost) and (entry.is_remade or entry.changed is not None):
-            self.remade.update(dict.fromkeys(entry.tasks))
-        self._is_troubled |= isinstance(entry, StopAsked)
-        if not isinstance(entry, TaskEnded):
-            return
-        if not entry.retry:
-            self._note_outcome(entry)
-        elif entry.links is not None:
-            self._awaiting[entry.task] = None
-        self._in_flight.pop(entry.task, None)
-        if entry.limit is not None:
-            self.limited[entry.task] = None
-        if entry.rows is not None and entry.task not in self.instances:
-            self.split(entry.task, len(entry.rows))
-            if entry.follows:
-                self.following[entry.task] = None
-            if entry.links is not None:
-                self.linked[entry.task] = None
-        is_returned = entry.state is State.CANCELLED and entry.retry  # It has not started.
-        is_cut_off = entry.state in _CUT_OFF and entry.attempt > 0 and not is_returned and not entry.dependencies
-        is_unobserved = is_cut_off or entry.dependencies == dependencies.UNKNOWN
-        if is_unobserved or entry.dependencies:
-            times = (entry.started_at, entry.ended_at)
-            record = _lasting(dependencies.decode(entry.dependencies), entry.temporary)
-            is_result = entry.state in _RESULTS and not entry.retry
-            head = (self._dag_run, entry.task, self.name(entry.task))
-            self._attempts.append(RecordedAttempt(*head, *times, record, is_result, is_unobserved))
+    def read(self, entries: Iterable[Entry]) -> None:
+        """Process the next entries."""
+        for row in self._table.read(entries):
+            if row.number:
+                self._ran[row.task] = None
+            if row.limit is not None:
+                self.limited[row.task] = None
+            if row.split is not None:
+                self._note_split(row.task, row.split)
+            if row.is_last:
+                self._note_end(row)
+            self._note_dependencies(row)
+            self._row_count += 1
 
-    def _note_outcome(self, end: TaskEnded) -> None:
-        self._is_troubled |= end.state in (State.FAILED, State.ABORTED)
-        if not self._is_troubled or end.state is State.SKIPPED:
-            return
-        task, index = self.place(end.task)
-        is_unsplit = self.spec.tasks[task].splits is not None and end.rows is None and task not in self.instances
-        if end.state is not State.COMPLETED or is_unsplit:
-            self._missing[task] = None
-        elif index is None and self._missing:
-            self._completed_late[task] = None
+    def _note_split(self, task: int, split: Split) -> None:
+        rows = zip(self.instances[task], split.rows, strict=True)
+        self.row_blobs.update((instance, row) for instance, row in rows if row.blob)
+        if split.follows:
+            self.following[task] = None
+        if split.links is not None:
+            self.linked[task] = split.links
+
+    def _note_end(self, row: AttemptRow) -> None:
+        table = self._table
+        is_completed = table.tasks[row.task].state is State.COMPLETED  # A mapped task that was not split is stopped.
+        has_stopped_itself = row.state is State.STOPPED and row.number > 0 and not table.is_troubled
+        if (is_completed or has_stopped_itself or row.state is State.SKIPPED) and self.keepable_end(row.task) is None:
+            blob = row.value if row.value.blob else None
+            self._ends[row.task] = KeepableEnd(row.state, self._row_count, table.reopened.get(row.task, 0), blob)
+        if table.is_troubled and row.state is not State.SKIPPED:
+            task, index = table.place(row.task)
+            if not is_completed:
+                self._missing[task] = None
+            elif index is None and self._missing:
+                self._completed_late[task] = None
+
+    def _note_dependencies(self, row: AttemptRow) -> None:
+        is_cut_off = row.state in _CUT_OFF and row.number > 0 and not row.dependencies
+        is_unobserved = is_cut_off or row.dependencies == dependencies.UNKNOWN
+        if is_unobserved or row.dependencies:
+            head = (self._dag_run, row.task, self.name(row.task), row.started_at, row.ended_at)
+            record = _lasting(dependencies.decode(row.dependencies), row.temporary)
+            self._attempts.append(RecordedAttempt(*head, record, row.state in _RESULTS and row.is_last, is_unobserved))
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether all attempts have recorded their dependencies."""
+        return self.spec.ingredients is not None and not self._table.has_unobserved_node
+
+    def name(self, task: int) -> str:
+        """The name of a task or instance."""
+        return self._table.tasks[task].name
+
+    def keepable_end(self, task: int) -> KeepableEnd | None:
+        """The end that a task may keep; None: it has none, or its value was lost afterwards. A task that was split
+        again keeps its first end, which has created the instances."""
+        end = self._ends.get(task)
+        is_current = end is not None and end.reopened_count == self._table.reopened.get(task, 0)
+        return end if is_current or task in self.instances else None
+
+    def may_have_run(self, task: int) -> bool:
+        """Whether a task was sent to a node that has not returned it."""
+        return task in self._ran or self._table.tasks[task].attempt > 0
 
     def is_unfinished(self, task: int) -> bool:
         """Whether a task, or one of its instances, has ended without a result."""
@@ -133,14 +131,16 @@ class History(Numbering):
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
         for parent, child, _ in self.spec.edges if self._completed_late else ():
             follows = self.spec.tasks[parent].name in self.spec.tasks[child].follows
-            follows = follows and (child in self.following or child in self.linked) and child not in self._awaiting
+            follows = (
+                follows and (child in self.following or child in self.linked) and child not in self._table.late_splits
+            )
             if parent in self._missing and child in self._completed_late and not follows:
                 yield child
 
     def attempts(self) -> Iterator[RecordedAttempt]:
         """Those that have a record, or have lost it."""
         yield from self._attempts
-        for task in self._in_flight:
+        for task in [task for task, view in enumerate(self._table.tasks) if view.state is State.RUNNING]:
             yield RecordedAttempt(
                 self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
             )

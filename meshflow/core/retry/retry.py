@@ -35,8 +35,8 @@ from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import WORDINGS
-from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.provenance import instant
+from meshflow.core.run.task_table import attempt_rows
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
@@ -105,6 +105,8 @@ class Rerun(Struct):
     dag_run: str
     task: str
     why: str
+    is_edited: bool = False
+    """Whether it runs again because its own code, arguments or options have changed."""
 
 
 class Plan(Struct):
@@ -223,7 +225,7 @@ class Retry:
         while True:
             self._selection.propagate()
             for dag in self._dags.values():
-                yield from self._read_dag(dag, refused)
+                dag.select_ends(refused.get(dag_run_id(self._old.run, dag.started.name), ()))
             self._needed = {name: dag.past.open() for name, dag in self._dags.items() if dag.ended is None}
             if differences is None:
                 is_kept = self._selection.is_kept
@@ -319,7 +321,7 @@ class Retry:
         ends: dict[str, DagEnded] = {}
         state, since = self._old.state, 0
         while batches := (yield from self._read_log(self._old.run, since)):
-            for entry, at in ((entry, batch.at) for batch in batches for entry in expand_packs(batch.entries)):
+            for entry, at in ((entry, batch.at) for batch in batches for entry in batch.entries):
                 match entry:
                     case DagStarted():
                         started.append(entry)
@@ -388,22 +390,8 @@ class Retry:
     def _read_into(self, dag_run: str, reader: History | InstanceResults) -> Steps[None]:
         since = 0
         while batches := (yield from self._read_log(dag_run_id(self._old.run, dag_run), since)):
-            for entry in (entry for batch in batches for entry in expand_packs(batch.entries)):
-                reader.read(entry)
+            reader.read(entry for batch in batches for entry in batch.entries)
             since = batches[-1].seq + 1
-
-    def _read_dag(self, dag: OldDag, refused: dict[RunId, list[int]]) -> Steps[None]:
-        dag.past = PreviousDag(dag.spec)
-        since, run, translation = 0, dag_run_id(self._old.run, dag.started.name), dag.translate()
-        while batches := (yield from self._read_log(run, since)):
-            for entry in translation.read(batches):
-                dag.past.read(entry)
-            since = batches[-1].seq + 1
-        for task in refused.get(run, ()):
-            if (number := translation.number(task)) is not None:
-                dag.past.refuse(number)
-        if len(dag.past.kept) < dag.past.total_count:
-            dag.ended = None
 
     def _reruns(self) -> Iterator[Rerun]:
         """Every task that has not ended at the start of the new run."""
@@ -412,9 +400,8 @@ class Retry:
             for task in range(dag.past.total_count) if dag.ended is None else ():
                 if task not in dag.past.kept:
                     why = dag.rerun.get(task) or stale.get(task)
-                    yield Rerun(
-                        name, dag.past.name(task), why or (_UNSTORED if task in dag.past.unstored else NOT_COMPLETED)
-                    )
+                    why = why or (_UNSTORED if task in dag.past.unstored else NOT_COMPLETED)
+                    yield Rerun(name, dag.past.name(task), why, task in dag.edited)
         if self._revision is not None:
             present = {started.key for started in self._started if started.name in self._dags}
             for dag_name in self._revision.spec.autostart:
@@ -536,7 +523,7 @@ class Retry:
             PutBlob(
                 self._new,
                 reuse_key(dag.started.name, dag.old_spec.tasks[each.mapped].name, digest),
-                wire.encode(with_outcome(each.end, Outcome(Cause.REUSED, f"kept: from run {self._old.run}"))),
+                wire.encode(with_outcome(each.end.entry, Outcome(Cause.REUSED, f"kept: from run {self._old.run}"))),
             )
             for each, digest in zip(offers, digests, strict=True)
             if digest
@@ -608,18 +595,19 @@ class Retry:
     def _write_dag(self, dag: OldDag) -> Steps[None]:
         """Write the log of a dag run with the kept ends of its tasks. If the dag run completed, also write its end and
         its record."""
-        name, since, place, translation = dag.started.name, 0, -1, dag.translate()
+        name, since, position = dag.started.name, 0, -1
         log = _NewLog(dag_run_id(self._new, name), self._wall_at)
         fold = dag.fold = DagRun(dag.spec, keeps_ends=False)
         while batches := (yield from self._read_log(dag_run_id(self._old.run, name), since)):
-            for entry in translation.read(batches):
-                place += 1
-                if not isinstance(entry, TaskEnded) or not dag.past.keeps(entry, place):
+            for row in attempt_rows(entry for batch in batches for entry in batch.entries):
+                position += 1
+                keepable = dag.history.keepable_end(row.task)
+                if keepable is None or keepable.position != position or not dag.keeps(row.task):
                     continue
-                number = dag.number_now(entry.task)
-                if entry.state is State.SKIPPED or number is None or fold.states[number].is_final:
+                number = dag.number(row.task)
+                if row.state is State.SKIPPED or number is None or fold.states[number].is_final:
                     continue
-                end = _without_notes(replace(entry, task=number, value=replace(entry.value, holder=NO_NODE)))
+                end = _without_notes(replace(row.entry, task=number, value=replace(row.value, holder=NO_NODE)))
                 if end.temporary is not None:  # They may have been removed since.
                     end = replace(end, temporary=replace(end.temporary, absent=end.temporary.names))
                 # Tasks that are skipped as a consequence may have another state in the old run, which was stopping.
@@ -668,10 +656,8 @@ class Retry:
             started = replace(each, key=self._new_key(each.key))
             yield from self._ask(*log.add(started, () if started.data is None else (started.data,)))
             if dag.ended is not None:
-                counts = dag.reused_count, dag.reused_count
-                yield from self._ask(
-                    *log.add(_without_notes(replace(dag.ended, name=each.name, total=counts[0], done=counts[1])))
-                )
+                ended = replace(dag.ended, total=dag.reused_count, done=dag.reused_count)
+                yield from self._ask(*log.add(_without_notes(ended)))
         yield from self._ask(*log.rest())
 
     def _new_key(self, key: str) -> str:

@@ -12,35 +12,59 @@ Invariants:
 4. Time and memory are linear in the number of tasks and edges. The values themselves are not stored here.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from meshflow.core.retry.history import Numbering
+from meshflow.core.retry.history import History
 from meshflow.core.run.rows import whole
-from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.records import Entry, Links, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
+from meshflow.protocol.graph import DagSpec, instance_name
+from meshflow.protocol.records import Links, State, Value
 
-_ENDS_RUN = (State.FAILED, State.ABORTED)
+
+class Numbering:
+    """The numbers of the tasks of a dag run. Instances get the next free ones when their task is split."""
+
+    def __init__(self, spec: DagSpec) -> None:
+        self.spec = spec
+        self.total_count = len(spec.tasks)
+        """The number of tasks, including instances."""
+        self.instances: dict[int, range] = {}
+        """Those of each mapped task."""
+        self._mapped: dict[int, int] = {}
+        """`{instance: its mapped task}`."""
+
+    def split(self, task: int, count: int) -> range:
+        """Add the instances of a mapped task."""
+        added = self.instances[task] = range(self.total_count, self.total_count + count)
+        self.total_count += count
+        self._mapped.update(dict.fromkeys(added, task))
+        return added
+
+    def place(self, task: int) -> tuple[int, int | None]:
+        """The task and None; for an instance, its mapped task and the number of the instance."""
+        mapped = self._mapped.get(task)
+        return (task, None) if mapped is None else (mapped, task - self.instances[mapped].start)
+
+    def name(self, task: int) -> str:
+        """The name of a task or instance."""
+        mapped, index = self.place(task)
+        name = self.spec.tasks[mapped].name
+        return name if index is None else instance_name(name, index)
 
 
 class PreviousDag(Numbering):
-    """One dag run that has ended. Pass all entries of its log to `read` before using the other methods."""
+    """One dag run that has ended, in the numbers of the current version of its dag. Call `take_over` first."""
 
     def __init__(self, spec: DagSpec) -> None:
         super().__init__(spec)
-        self._read_count = 0
         self._kept: dict[int, State] = {}
         """The final states of the tasks that keep their ends."""
-        self._places: dict[int, int] = {}
-        """The positions of these ends in the log."""
         self._blobs: dict[int, Value] = {}
         self._row_blobs: dict[int, Value] = {}
         """The values that instances get from the split lists, if they are in blobs."""
         self._followed: dict[int, list[int]] = {}
         """`{mapped task: the parents whose instances its own follow}`."""
         self._links: dict[int, Links] = {}
-        self._in_flight: dict[int, int] = {}
         self._ran: dict[int, None] = {}
-        self._is_stopping = False
         self._spread_count = 0
         """The number of open tasks whose consequences for other tasks were already checked."""
         self._open: list[int] = []
@@ -54,57 +78,36 @@ class PreviousDag(Numbering):
 
     # --- reading ---
 
-    def read(self, entry: Entry) -> None:
-        """Process the next entry of the log."""
-        self._read_count += 1
-        match entry:
-            case TaskStarted(task=task, attempt=attempt):
-                self._in_flight[task] = attempt
-            case TaskEnded(retry=True, state=State.QUEUED | State.CANCELLED):
-                self._in_flight.pop(entry.task, None)  # given back before it started
-            case TaskEnded():
-                self._end(entry)
-            case ValuesLost(tasks=tasks):
-                # A task that is split again keeps its first end. Its rows are gone if an instance needs them.
-                for task in [task for task in tasks if task not in self.instances]:
-                    self._kept.pop(task, None)
-                    self._blobs.pop(task, None)
-            case StopAsked():
-                self._is_stopping = True
-            case _:
-                pass
-
-    def _end(self, end: TaskEnded) -> None:
-        if end.attempt:
-            self._in_flight.pop(end.task, None)
-            self._ran[end.task] = None
-        if end.retry or end.task in self._kept:
-            return
-        is_unsplit = (
-            end.task < len(self.spec.tasks) and self.spec.tasks[end.task].splits is not None and end.rows is None
-        )
-        is_own_end = end.state is State.STOPPED and end.attempt > 0 and not self._is_stopping
-        is_completed = end.state is State.COMPLETED and not is_unsplit
-        if is_completed or is_own_end or end.state is State.SKIPPED:
-            self._kept[end.task] = end.state
-            self._places[end.task] = self._read_count - 1
-            if end.value.blob:
-                self._blobs[end.task] = end.value
-            if end.rows is not None:
-                rows = zip(self.split(end.task, len(end.rows)), end.rows, strict=True)
-                self._row_blobs.update((instance, row) for instance, row in rows if row.blob)
-            if end.links is not None:
-                self._links[end.task] = end.links
-            if end.follows or end.links:
-                names, parents = self.spec.tasks[end.task].follows, self._parents.get(end.task, ())
-                self._followed[end.task] = [
+    def take_over(
+        self, history: History, numbers: Mapping[int, int], rerun: Collection[int] = (), stale: Collection[int] = ()
+    ) -> None:
+        """Keep the ends of the old run. `numbers` is `Translation.numbers`. The tasks in `rerun` (current numbers) and
+        the instances in `stale` (old numbers) run again in any case."""
+        for old, task in numbers.items():
+            if history.may_have_run(old):
+                self._ran[task] = None
+            if old in history.row_blobs:
+                self._row_blobs[task] = history.row_blobs[old]
+            end = history.keepable_end(old)
+            if end is not None and task not in rerun and old not in stale:
+                self._kept[task] = end.state
+                if end.blob is not None:
+                    self._blobs[task] = end.blob
+        for old, instances in history.instances.items():
+            if numbers.get(old) not in self._kept:
+                continue
+            task = numbers[old]
+            self.split(task, len(instances))
+            if old in history.linked:
+                self._links[task] = history.linked[old]
+            if old in history.following or history.linked.get(old):
+                names, parents = self.spec.tasks[task].follows, self._parents.get(task, ())
+                self._followed[task] = [
                     each for each in parents if self.instances.get(each) and self.spec.tasks[each].name in names
                 ]
-        self._is_stopping |= end.state in _ENDS_RUN
 
     def refuse(self, task: int) -> None:
-        """The task was refused a dag run that it had requested, so it runs again. Must be called after the log was
-        read."""
+        """The task was refused a dag run that it had requested, so it runs again. Must be called after `take_over`."""
         self._kept.pop(task, None)
 
     # --- what follows ---
@@ -133,11 +136,10 @@ class PreviousDag(Numbering):
     def ran_at_most_once(self) -> tuple[str, ...]:
         """The names of open tasks that may run at most once, and may have run. Splitting a list does not count as
         running."""
-        may_have_run = {**self._ran, **self._in_flight}
         names = []
         for task in sorted(self._open):
             spec = self.spec.tasks[self._mapped.get(task, task)]
-            if task in may_have_run and spec.at_most_once and (task in self._mapped or spec.splits is None):
+            if task in self._ran and spec.at_most_once and (task in self._mapped or spec.splits is None):
                 names.append(self.name(task))
         return tuple(names)
 
@@ -145,10 +147,6 @@ class PreviousDag(Numbering):
         """The children of a task, or of the mapped task of an instance, that keep results which it has led to."""
         children = self._children.get(self._mapped.get(task, task), ())
         return [child for child in children if self._kept.get(child) is State.COMPLETED and child not in self._followed]
-
-    def keeps(self, end: TaskEnded, place: int) -> bool:
-        """Whether a task keeps this end. `place` is the position of the entry in the log, counted from 0."""
-        return end.task in self._kept and self._places[end.task] == place
 
     def open(self, gone: Collection[int] | None = None) -> dict[str, tuple[int, Value]]:
         """Mark the tasks whose values are `gone` to run again; None, for the first call: all tasks that did not end

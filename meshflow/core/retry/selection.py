@@ -4,7 +4,7 @@ Invariant: the selection only shrinks. A task that depends on one that runs agai
 a task has started are kept only while it would start them in the same way.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from meshflow.core.retry.changes import (
     DAG_CHANGED,
@@ -14,10 +14,12 @@ from meshflow.core.retry.changes import (
     OTHER_NEEDS,
     REMADE,
     UNOBSERVED,
+    CodeChange,
     Translation,
     align_fingerprints,
     align_names,
     changes,
+    code_changes,
     downstream_of,
     has_same_code,
     parents_of,
@@ -52,19 +54,27 @@ class OldDag(Struct, frozen=False):
     """Tasks that run again because of a change, and the reason for each."""
     stale: dict[int, str] = field(default_factory=dict)
     """The same for single instances, by their old numbers."""
+    edited: dict[int, CodeChange] = field(default_factory=dict)
+    """The tasks that are in `rerun` because of their own code."""
     reusing: dict[int, int | None] = field(default_factory=dict)
     """The `followed` of `InstanceResults`."""
     translation: Translation | None = None
-    """None before its log was read."""
+    """None before `select_ends`."""
     reused_count: int = 0
     """The number of its tasks that have already ended when the new run starts."""
     fold: DagRun | None = None
     """The state of the new dag run at the beginning of its log; None before the log was written."""
 
-    def translate(self) -> Translation:
-        """A new translation of the old log for the current version of the dag. It must begin with the first entry."""
-        self.translation = Translation(self.old_spec, self.spec, self.rerun, self.stale)
-        return self.translation
+    def select_ends(self, refused: Iterable[int]) -> None:
+        """Decide anew which ends are kept. The tasks with the old numbers in `refused` were refused a dag run."""
+        self.translation = Translation(self.history, self.old_spec, self.spec, self.rerun)
+        self.past = PreviousDag(self.spec)
+        self.past.take_over(self.history, self.translation.numbers, self.rerun, self.stale)
+        for task in refused:
+            if (number := self.translation.number(task)) is not None:
+                self.past.refuse(number)
+        if len(self.past.kept) < self.past.total_count:
+            self.ended = None
 
     def number(self, task: int) -> int | None:
         """The number that a task of the old run has in the new run; None: it no longer exists, or it is an instance of
@@ -77,7 +87,7 @@ class OldDag(Struct, frozen=False):
         return self.translation is not None and self.translation.number(task) in self.past.kept
 
     def number_now(self, task: int) -> int | None:
-        """The number in the new run of a task with this number in the translated log."""
+        """The number in the new run of a task with this number in `past`."""
         mapped, index = self.past.place(task)
         if index is None:
             return task
@@ -109,12 +119,14 @@ class Selection:
             if is_revised:
                 dag.old_spec = align_names(align_fingerprints(dag.old_spec, dag.spec), dag.spec, dag.history.limited)
                 dag.rerun = changes(dag.old_spec, dag.spec, dag.history.limited)
+                dag.edited = code_changes(dag.old_spec, dag.spec) if dag.rerun else {}
                 self._compare_needs(dag)
                 if not dag.history.is_observed and dag.spec.ingredients is not None:
-                    dag.rerun = dict.fromkeys(numbers.values(), UNOBSERVED)
+                    dag.rerun, dag.edited = dict.fromkeys(numbers.values(), UNOBSERVED), {}
             for name in forced:
                 if name in numbers:
                     dag.rerun[numbers[name]] = FORCED
+                    dag.edited.pop(numbers[name], None)
                     unknown.pop(name, None)
             for task in (task for added in dag.history.instances.values() for task in added) if forced else ():
                 if dag.history.name(task) in forced:

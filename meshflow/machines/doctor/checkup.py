@@ -20,6 +20,7 @@ from meshflow.client.pools import pools_of
 from meshflow.config.settings import SSH_PREFIX, Settings
 from meshflow.core import findings
 from meshflow.core.findings import Finding, Route, Site, Use
+from meshflow.core.run.task_table import TaskTable, detailed_rows
 from meshflow.dependencies.check import ON_VOLUMES
 from meshflow.environments import installer
 from meshflow.errors import MeshflowError, PeerError
@@ -40,7 +41,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.records import RunRecord, TaskEnded
+from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import ReplicaState
 from meshflow.protocol.requests import GetBlob, ListRuns, ReadLog, Request
 from meshflow.protocol.structs import Struct, from_line, to_line
@@ -429,18 +430,18 @@ def recent_uses(mesh: Mesh) -> list[Use]:
 
 def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
     batches = _ask(mesh, ReadLog(dag.run, 0, _LOG_BYTES))
-    ends = [entry for batch in batches for entry in batch.entries if isinstance(entry, TaskEnded)]
-    if not any(end.dependencies for end in ends):
+    entries = [entry for batch in batches for entry in batch.entries]
+    if not any(row.dependencies for row in detailed_rows(entries)):
         return
     if not (definition := _ask(mesh, GetBlob(workflow_of(dag.run), f"dag/{dag_run_name(dag.run).rpartition(':')[0]}"))):
         return
-    tasks = list(wire.decode(DagDefinition, definition).spec.tasks)
-    for end in ends:
-        if end.task >= len(tasks):
+    table = TaskTable()
+    table.define(wire.decode(DagDefinition, definition).spec)
+    for row in table.read(entries):
+        if not row.dependencies:
             continue
-        task = tasks[end.task]
-        tasks += [task] * len(end.rows or ())
-        for each in decode(end.dependencies).dependencies if end.dependencies else ():
+        task = table.spec_of(row.task)
+        for each in decode(row.dependencies).dependencies:
             if each.kind is Kind.PACKAGE and not each.detail:
                 yield Use(dag.workflow, task.queue, task.needs, module=each.name)
             elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)):

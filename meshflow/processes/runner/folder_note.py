@@ -20,8 +20,9 @@ from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec
-from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
+from meshflow.protocol.structs import replace
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
@@ -89,6 +90,11 @@ def _is_relative(event: str, arguments: tuple[Any, ...], frame: FrameType) -> bo
     return path[:1] not in "/:" and not is_below_descriptor and frames.is_observed(frame)
 
 
+def _with_folder(outcome: Outcome, folder: str) -> Outcome:
+    error = replace(outcome.error or ErrorInfo(), folder=folder)
+    return replace(outcome, error=error).with_remark(f"relative paths start at {folder}")
+
+
 class FolderCheck:
     """Looks at the outcomes of the tasks of one process, whose node is in `folder`."""
 
@@ -110,7 +116,7 @@ class FolderCheck:
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.
             is_relative = _NO_RELATIVE_FILE.match(error_text)
-            return outcome.with_remark(f"relative paths start at {chosen}") if is_relative else outcome
+            return _with_folder(outcome, chosen) if is_relative else outcome
         users = (uses or may_miss) and (chosen or self._folder_of(run, ask))
         if not users or os.path.realpath(users) == self._folder:
             return outcome
@@ -122,7 +128,7 @@ class FolderCheck:
             and not any(self._is_only_in(users, word) for word in words)
         ):
             return outcome
-        outcome = outcome.with_remark(f"relative paths start at {self._folder}") if may_miss else outcome
+        outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
     def _leads_astray(self, path: str, users: str) -> bool:

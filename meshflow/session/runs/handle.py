@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack
 
 from meshflow.config.durations import Duration, wait_s
 from meshflow.core.run import notes
-from meshflow.core.run.packs import expand_packs
+from meshflow.core.run.task_table import attempt_rows
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.moved import former_names
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
-from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, TaskEnded
+from meshflow.protocol.records import RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadLog, ReadOutput
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
@@ -382,8 +382,8 @@ class RunHandle:
         (place,) = (place for place, each in enumerate(spec.tasks) if each.name == spec.result)
         batches = self._client.ask(ReadLog(dag_run_id(self.id, f"{spec.name}:1")))
         assert isinstance(batches, tuple)
-        entries = [*expand_packs([entry for batch in batches for entry in batch.entries])]
-        ends = [each for each in entries if isinstance(each, TaskEnded) and each.task == place]
+        entries = [entry for batch in batches for entry in batch.entries]
+        ends = [*attempt_rows(entries, (place,))]
         if len(ends) != 1 or spec.tasks[place].splits is not None or not isinstance(entries[-1], RunEnded):
             return None
         return ends[0].value.inline or None if ends[0].state is State.COMPLETED else None

@@ -1,10 +1,11 @@
-"""Reads the ends of tasks from the logs of many runs with few requests, and selects the output of tasks."""
+"""Reads the attempts of tasks from the logs of many runs with few requests, and selects the output of tasks."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from meshflow.core.run.task_table import AttemptRow, attempt_rows, detailed_rows
 from meshflow.ids import RunId
-from meshflow.protocol.records import PackEnded, RunEnded, TaskEnded
+from meshflow.protocol.records import RunEnded
 from meshflow.protocol.requests import ReadLog
 from meshflow.views.output import Line
 
@@ -17,15 +18,17 @@ _BATCH_COUNT = 64
 _BATCH_BYTES = 8 * 1024 * 1024
 
 
-def task_ends(
+def read_attempts(
     client: "Session",
     dag_runs: Iterable[RunId],
     *,
     with_values: bool = True,
+    with_packs: bool = False,
     is_enough: Callable[[RunId], bool] = lambda _: False,
-) -> Iterator[tuple[RunId, TaskEnded | PackEnded]]:
-    """The ends of all attempts in these dag runs. Those of one dag run are in their order. `with_values` is that of
-    `ReadLog`. A log is read no further once `is_enough` says so.
+) -> Iterator[tuple[RunId, AttemptRow]]:
+    """The ended attempts in these dag runs. Those of one dag run are in their order. `with_values` is that of
+    `ReadLog`. Without `with_packs`, these are only the `detailed_rows`. A log is read no further once
+    `is_enough` says so.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
@@ -39,7 +42,8 @@ def task_ends(
         for (run, _), batches in zip(batch_of_runs, answers, strict=True):
             assert isinstance(batches, tuple)
             entries = [entry for batch in batches for entry in batch.entries]
-            yield from ((run, entry) for entry in entries if isinstance(entry, TaskEnded | PackEnded))
+            rows = attempt_rows(entries) if with_packs else detailed_rows(entries)
+            yield from ((run, row) for row in rows)
             if batches and not (entries and isinstance(entries[-1], RunEnded)) and not is_enough(run):
                 unread.append((run, batches[-1].seq + 1))
 

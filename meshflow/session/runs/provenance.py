@@ -15,9 +15,8 @@ from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind, decode
 from meshflow.protocol.graph import WorkflowSpec
-from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.requests import GetBlob
-from meshflow.session.runs.logs import task_ends
+from meshflow.session.runs.logs import read_attempts
 from meshflow.sources.snapshot import imported_at_start, unpack_files
 
 if TYPE_CHECKING:
@@ -71,8 +70,8 @@ def _at_submission(spec: WorkflowSpec | None, files: Mapping[str, bytes]) -> lis
 
 
 def _dependencies(client: "Session", view: "RunView") -> Iterator[Dependency]:
-    for _, end in task_ends(client, [dag.run for dag in view.dags.values()]):
-        if isinstance(end, TaskEnded) and end.dependencies:
+    for _, end in read_attempts(client, [dag.run for dag in view.dags.values()]):
+        if end.dependencies:
             yield from decode(end.dependencies).dependencies
 
 

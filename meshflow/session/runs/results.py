@@ -8,12 +8,13 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn, TypeAlias
 
-from meshflow.core.run.packs import expand_packs
+from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.blob_messages import AskBlob
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
-from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
+from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 from meshflow.session.connection.mesh import Mesh
 from meshflow.views.references import Ambiguous, NotFound
@@ -63,7 +64,7 @@ def unreadable(subject: str, problem: Exception) -> MeshflowError:
 
 def failure_of(view: RunView) -> RunFailed:
     """The end of a run that did not complete, with the reason."""
-    why = view.reason.partition("\n")[0]
+    why = view.outcome.summary
     return RunFailed(f"run {view.run} ended {view.state.value}" + (why and f": {why}"))
 
 
@@ -80,15 +81,15 @@ def raise_with_error(
             if each.state is not State.FAILED or not each.log_attempt or dag not in (None, name):
                 continue
             if task is None:
-                is_meant = f"task {each.name!r} failed" in view.reason.partition("\n")[0]
+                is_meant = view.outcome.cause is Cause.TASK_FAILED and view.outcome.task == each.name
             else:
                 is_meant = task in (each.name, each.name.partition("[")[0])
             if is_meant:
                 error = None
                 with suppress(MeshflowError):  # The log may be gone.
-                    error = unpickle_error(_read_ends(ask, dag_run.run, {place: each.log_attempt})[place].error)
+                    error = unpickle_error(_read_ends(ask, dag_run.run, {place: each.log_attempt})[place].pickled_error)
                 if error is not None:
-                    with_remote_traceback(error, each.reason.partition("\n")[2] + "\n")
+                    with_remote_traceback(error, each.outcome.details + "\n")
                 raise with_type_of(failure, error) from error
     raise failure
 
@@ -201,18 +202,17 @@ def _missing_error(view: RunView, task: str, dag: str | None, where: str) -> Not
             if each.name == task and dag in (None, name):
                 what = f"task {task!r} of {where}"
                 if each.state.is_final:
-                    return NotFound(_no_result_text(what, each.state, each.reason))
+                    return NotFound(_no_result_text(what, each.state, each.outcome.summary))
                 return NotFound(f"{what} has no result yet: it is {each.state.value}")
     return NotFound(f"{where} has no task {task!r}; see its tasks: meshflow status {view.run}")
 
 
-def _no_result_text(what: str, state: State, reason: str) -> str:
-    why = reason.partition("\n")[0]
+def _no_result_text(what: str, state: State, why: str) -> str:
     return f"{what} has no result: it ended {state.value}" + (why and f" ({why})")
 
 
 def pickle_of(
-    ask: Ask, run: RunId, ended: TaskEnded, what: str, request_save: RequestSave | None, fetch: "Fetch | None"
+    ask: Ask, run: RunId, ended: AttemptRow, what: str, request_save: RequestSave | None, fetch: "Fetch | None"
 ) -> Pickle:
     """The pickled result in the end of a task, which is called `what` in errors.
 
@@ -221,7 +221,7 @@ def pickle_of(
     """
     value = ended.value
     if ended.state is not State.COMPLETED and not value.blob and not value.inline:
-        raise NotFound(_no_result_text(what, ended.state, ended.reason))
+        raise NotFound(_no_result_text(what, ended.state, ended.outcome.summary))
     if not value.blob:
         return value.inline
     if fetch is None and value.size_bytes > MAX_WHOLE_BYTES:
@@ -247,30 +247,22 @@ def _read(ask: Ask, run: RunId, value: Value, request_save: RequestSave | None) 
     return data if isinstance(data, bytes) else None
 
 
-def _read_ends(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnded]:
-    """The log entries with the ends of tasks. `wanted`: `{task: its last attempt}`, because a task whose value was lost
+def _read_ends(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, AttemptRow]:
+    """The last attempts of tasks. `wanted`: `{task: its last attempt}`, because a task whose value was lost
     also has an earlier end."""
     since = 0
-    found: dict[int, TaskEnded] = {}
+    found: dict[int, AttemptRow] = {}
     while len(found) < len(wanted):
         batches = ask(ReadLog(run, since))
         assert isinstance(batches, tuple)
         if not batches:
             raise NotFound(f"the log of {run} has been removed")
         for batch in batches:
-            ends = [each for each in batch.entries if _may_end(each, wanted)]
-            for entry in expand_packs(ends):
-                if not isinstance(entry, TaskEnded) or entry.retry or entry.task not in wanted:
-                    continue
-                if entry.attempt in (0, wanted[entry.task]):
-                    found[entry.task] = entry
+            for row in attempt_rows(batch.entries, wanted):
+                if row.is_last and row.number in (0, wanted[row.task]):
+                    found[row.task] = row
         since = batches[-1].seq + 1
     return found
-
-
-def _may_end(entry: Entry, tasks: Mapping[int, int]) -> bool:
-    """Whether the entry may be the end of one of these tasks. Taking all packs apart would take long."""
-    return not tasks.keys().isdisjoint(entry.tasks) if isinstance(entry, PackEnded) else isinstance(entry, TaskEnded)
 
 
 class RunFile(NamedTuple):

@@ -107,7 +107,7 @@ def _in_flow(run: RunHandle, path: str, *, is_open: bool) -> tuple[RunHandle, st
             if name == task.name or name.startswith(f"{task.name}/"):
                 is_ready = is_open or name != task.name or task.state is State.COMPLETED
                 if not is_ready or (flow := _flow(run, dag, task)) is None:
-                    why = task.reason.partition("\n")[0]
+                    why = task.outcome.summary
                     raise NotFound(
                         f"flow {task.name!r} of run {run.id} has no result: it is {task.state.value}"
                         + (why and f" ({why})")

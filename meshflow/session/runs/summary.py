@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from meshflow.core.reasons import Reason, of_run
 from meshflow.core.run.counts import Counts
+from meshflow.core.run.task_table import sanitize
 from meshflow.errors import MeshflowError
-from meshflow.labels import without_colors
-from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcome_adapter import read_run_reason
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.runs.explanation import nodes_of, store_error_of
@@ -60,7 +60,7 @@ def summary_of(view: RunView, reason: Reason | None, history: Callable[[], Histo
     """The summary of a run with this reason. `history` returns the history of its workflow."""
     state, code = state_word(view, reason), "" if reason is None else reason.code
     if view.state.is_final or reason is None:
-        return RunSummary(state, code, view.reason.partition("\n")[0], view.counts)
+        return RunSummary(state, code, view.outcome.summary, view.counts)
     cause = next((each for each in reason.because if each.code == reason.code), reason)
     end_at = estimate_end(view, history(), time.time()) if state == "running" else None
     return RunSummary(state, code, str(cause), view.counts, end_at)
@@ -68,7 +68,7 @@ def summary_of(view: RunView, reason: Reason | None, history: Callable[[], Histo
 
 def summary_of_record(record: RunRecord, counts: Counts | None = None) -> RunSummary:
     """The summary of a run whose logs were not read."""
-    text = hide_passwords(without_colors(record.reason or record.stop_reason)).partition("\n")[0]
+    text = sanitize(read_run_reason(record.state, record.reason or record.stop_reason)).summary
     state = "paused" if record.paused_at is not None and not record.state.is_final else record.state.value
     return RunSummary(state, "", text, counts or Counts(record.total, record.done))
 

@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.core.spans import Parent, parent_of, parse_traceparent, span_id
 from meshflow.ids import dag_run_id
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
+from meshflow.views.run import event_outcome
 
 if TYPE_CHECKING:
     from meshflow.views.run import RunView
@@ -47,7 +49,7 @@ class Span(NamedTuple):
     end: float
     attributes: dict[str, str | int]
     """The attributes, without the prefix `meshflow.`."""
-    reason: str = ""
+    outcome: Outcome = PLAIN
 
 
 def spans_of(record: RunRecord, view: "RunView", events: Iterable[JobEvent]) -> Iterator[Span]:
@@ -59,12 +61,12 @@ def spans_of(record: RunRecord, view: "RunView", events: Iterable[JobEvent]) -> 
     caller = parent_of(run, record.trace).span
     yield Span(f"submit {record.name}", submit, caller, record.created_at, started_at, common | {"queue": record.queue})
     attributes = common | {"state": view.state.value, "node": view.owner, "retry_of": record.retry_of or ""}
-    yield Span(f"run {record.name}", root, submit, started_at, ended_at, attributes, view.reason)
+    yield Span(f"run {record.name}", root, submit, started_at, ended_at, attributes, view.outcome)
     for dag in view.dags.values():
         if dag.started_at is not None:
             attributes = common | {"dag": dag.name, "state": dag.state.value, "node": dag.owner, "queue": dag.queue}
             times = dag.started_at, dag.ended_at or ended_at
-            yield Span(f"dag {dag.dag}", span_id(dag.run), root, *times, attributes, dag.reason)
+            yield Span(f"dag {dag.dag}", span_id(dag.run), root, *times, attributes, dag.outcome)
     for event in events:
         if event.type == JobType.Task and event.duration is not None:
             dag_run, at = dag_run_id(run, event.dag), event.event_time.timestamp()
@@ -73,7 +75,7 @@ def spans_of(record: RunRecord, view: "RunView", events: Iterable[JobEvent]) -> 
             attributes |= {"node": event.hostname, "queue": event.queue}
             logged = int(event.uuid.rpartition("#")[2])  # The number that the task process knows.
             own, name = span_id(dag_run, event.name, logged), event.name.partition("[")[0]
-            yield Span(f"task {name}", own, span_id(dag_run), at - event.duration, at, attributes, event.reason)
+            yield Span(f"task {name}", own, span_id(dag_run), at - event.duration, at, attributes, event_outcome(event))
 
 
 class Exporter:
@@ -99,7 +101,7 @@ class Exporter:
         scope, flags = InstrumentationScope("meshflow", __version__), TraceFlags(TraceFlags.SAMPLED)
 
         def readable(span: Span) -> ReadableSpan:
-            reason = hide_passwords(span.reason)
+            reason = hide_passwords(span.outcome.text)
             attributes = span.attributes | {"reason": reason}
             is_error = span.attributes.get("state") in _ERRORS
             return ReadableSpan(
@@ -108,7 +110,7 @@ class Exporter:
                 SpanContext(trace, span.parent, False, flags) if span.parent else None,
                 self._resource,
                 {f"meshflow.{name}": value for name, value in attributes.items() if value != ""},
-                status=Status(StatusCode.ERROR, reason.partition("\n")[0]) if is_error else Status(),
+                status=Status(StatusCode.ERROR, hide_passwords(span.outcome.summary)) if is_error else Status(),
                 start_time=round(span.start * 1e9),
                 end_time=round(max(span.start, span.end) * 1e9),  # The clocks of two hosts may differ.
                 instrumentation_scope=scope,

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from meshflow.core.run.packs import expand_packs
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import Batch, Claimed, Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.testing.sim.expected import expected_states, own_state, program_of
 from meshflow.testing.sim.programs import result_of
@@ -178,4 +180,4 @@ def _may_fail(history: DagHistory, end: TaskEnded, is_ending: bool) -> bool:
     spec, program = history.definition.spec.tasks[end.task], program_of(history.definition, end.task)
     if own_state(spec, program) is State.FAILED or (is_ending and (program.failures or program.peak_bytes)):
         return True
-    return "was lost" in end.reason and spec.at_most_once
+    return read_outcome(end).cause is Cause.NODE_LOST and spec.at_most_once

@@ -16,6 +16,8 @@ from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJo
 from meshflow.protocol.keys import Part, part_key, value_key
 from meshflow.protocol.member import NO_DISK
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, cpus_of, devices_of, lacking, total_of
@@ -246,7 +248,8 @@ class Tasks:
         elif attempt in self._waiting or attempt in self._fetching:
             self._withdraw(attempt)
             now = self._world.clock.now
-            self._core.reported(Finished(attempt, State.FAILED, Value(), None, reason, now, now), now)
+            failed = Finished(attempt, State.FAILED, Value(), None, "", now, now)
+            self._core.reported(with_outcome(failed, Outcome(Cause.KILLED, reason)), now)
         else:
             for first, chain in list(self._chains.items()):
                 if any(remaining == attempt for remaining, _ in chain.remaining):
@@ -335,9 +338,12 @@ class Tasks:
         rows = program.split(execution.result) if state is State.COMPLETED else None
         values = None if rows is None else tuple(map(Value, rows))
         times = (execution.started_at, now)
-        finished = Finished(attempt, state, value, program.limit, reason, *times, values)
+        finished = Finished(attempt, state, value, program.limit, "", *times, values)
+        if state is not State.COMPLETED:
+            cause = Cause.OUT_OF_MEMORY if is_short else Cause.KILLED if killed else Cause.RAISED
+            finished = with_outcome(finished, Outcome(cause, reason))
         if is_short:
-            finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)), is_out_of_memory=True)
+            finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)))
         if self._continue_chain(finished, process):
             return
         self._break_chain(attempt)

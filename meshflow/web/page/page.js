@@ -148,7 +148,6 @@ const written = values => Object.entries(values || {}).map(([name, value]) => `$
 const quoted = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 const short = run => run.id.slice(0, 8);
 const ESCAPE = /(\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~]))/;
-const firstLine = text => (text || "").split("\n")[0];
 const announce = text => { const line = document.getElementById("announcement"); if (line.textContent !== text) line.textContent = text; };
 
 // --- pieces ---
@@ -249,7 +248,7 @@ const places = {
       items.length ? h("div", { class: "sheet flat runs", "data-key": "runs" }, table(["State", "Workflow", "Arguments", "Tasks", "Started", "Took.number", "What it does, or why it ended"], items.map(run => row(`/runs/${run.id}`, run.id,
         td("", stateOf(run)), td("name", link(`/runs/${run.id}`, run.name)), td("arguments mono", run.label),
         td("tight", h("progress", { class: run.state, max: run.counts.total || 1, value: run.counts.done, "aria-label": "Tasks done" }), ` ${run.counts.done}/${run.counts.total}`),
-        td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("text reason", [timeLeft(run), run.now?.text || firstLine(run.reason)].filter(Boolean).join("; "))))))
+        td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("text reason", [timeLeft(run), run.now?.text || run.summary].filter(Boolean).join("; "))))))
         : h("div", { class: "sheet empty", "data-key": "none" }, query.size ? ["No run fits. ", link("/runs", "Show all")] : ["No run yet. Submit a workflow here, or in a terminal: ", command("meshflow submit simple")]),
       runs.older ? h("p", {}, link(here({ before: runs.older }), "Older runs")) : null,
     ];
@@ -320,7 +319,7 @@ const places = {
     return [
       h("div", { class: "bar" }, h("h1", {}, chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
       chosen ? form(chosen) : h("div", { class: "sheet flat" }, table(["Workflow", "What it does", "Parameters.wide"], found.items.map(each => row(`/submit/${part(each.name)}`, each.name,
-        td("name", link(`/submit/${part(each.name)}`, each.name)), td("", firstLine(each.help)), td("wide text mono", each.parameters.map(one => one.name).join(", ")))))),
+        td("name", link(`/submit/${part(each.name)}`, each.name)), td("", (each.help || "").split("\n")[0]), td("wide text mono", each.parameters.map(one => one.name).join(", ")))))),
       !chosen && (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => h("li", {}, each))) : null,
     ];
   },
@@ -383,7 +382,7 @@ const views = {
         offset ? link(here({ offset: Math.max(0, offset - PAGE) }), "Previous") : null, last < found.total && !kept ? link(here({ offset: last }), "Next") : null),
       table(["State", "Task", "Attempts.number", "Node.wide", "Took.number wide", "Reason.wide"], found.items.map(task => make(row(ofTask(run, task.dag, task.name), task.id,
         td("", state(task.state)), td("name", run.dags.length > 1 ? h("span", { class: "soft" }, `${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name), labelled(task.label)), td("number", !task.instances && task.attempt || ""), td("wide", task.node),
-        td("number wide", task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), td("wide text reason", firstLine(task.reason))), { "aria-current": chosen?.dag === task.dag && chosen.task === task.name }, []))),
+        td("number wide", task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), td("wide text reason", task.summary)), { "aria-current": chosen?.dag === task.dag && chosen.task === task.name }, []))),
     ];
   },
 
@@ -551,24 +550,24 @@ const traced = text => h("pre", { class: "lines" }, text.split(/(File "[^"\n]+",
 }));
 
 // An error, and below it its traceback, without the last line if that says the same.
-function failure(reason) {
-  const [error, ...lines] = reason.trimEnd().split("\n");
+function failure({ summary: error = "", details }) {
+  const lines = details ? details.trimEnd().split("\n") : [];
   if (lines.length && (error.includes(lines.at(-1)) || lines.at(-1).endsWith(error))) lines.pop();
   return [h("p", { class: "problem" }, error), lines.length ? traced(lines.join("\n")) : null];
 }
 
 // An explanation without the errors that stand below it.
-const withoutError = (reason, error) => error ? { ...reason, text: reason.text.replace(`: ${firstLine(error)}`, "").replace(/ \(also failed: .*/, "") } : reason;
+const withoutError = (explanation, error, hasOthers) => error ? { ...explanation, text: explanation.text.split(`: ${error}`, hasOthers ? 1 : undefined).join("") } : explanation;
 const debugging = (run, dag, task) => h("p", {}, command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
 
 async function runPanel(run) {
   const lines = await ask(`runs/${run.id}/logs?limit=300`), failed = run.first_failure;
   const count = run.dags.reduce((sum, dag) => sum + (dag.states.failed || 0), 0), causes = run.explanation.because;
   return [
-    sheet("Why", why({ ...withoutError(run.explanation, failed?.reason), because: failed && run.ended_at ? causes.slice(1) : causes }),
+    sheet("Why", why({ ...withoutError(run.explanation, failed?.summary, count > 1), because: failed && run.ended_at ? causes.slice(1) : causes }),
       count > 1 ? h("p", {}, link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, h("p", {}, command(`meshflow explain ${short(run)}`))),
     failed ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), run.dags.length > 1 ? `${failed.dag}/` : "", failed.name), labelled(failed.label), labelled(failed.node && `on ${failed.node}`)),
-      debugging(run, failed.dag, failed.name), failure(failed.reason || "")) : null,
+      debugging(run, failed.dag, failed.name), failure(failed)) : null,
     Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
     output(run, lines, ""),
     sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], run.owner && ["Driven by", run.owner], run.ended_at && ["Ended", when(run.ended_at)]])),
@@ -582,10 +581,10 @@ async function taskPanel(run, { dag, task }) {
   const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/task?task=${name}`), ask(`runs/${run.id}/logs?task=${name}`)]);
   const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state} ${found.has_rows && run.counts.done}`);
   return [
-    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.reason)),
+    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.summary)),
       h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`)), found.explanation.code === "failed" ? debugging(run, dag, task) : null),
     found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [h("p", {}, each.text), each.stack ? traced(each.stack) : null])) : null,
-    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure : traced)(each.reason) : null))) : null,
+    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure(each) : traced(each.reason)) : null))) : null,
     ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     output(run, lines, `${dag}/${task}`),
     found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloadsOf(each), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
