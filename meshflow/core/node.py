@@ -452,6 +452,15 @@ class Node:
 
     # --- time ---
 
+    def loop_was_late(self, seconds: float, now: float, worked_s: float = 0.0) -> None:
+        """This node could not run for `seconds`; `worked_s` is as in `Membership.loop_was_late`. A node that is stopped
+        again and again keeps its jobs, because it might never start one otherwise."""
+        self.membership.loop_was_late(seconds, now, worked_s)
+        if self.membership.may_seem_dead(seconds - worked_s) and not self.membership.is_starved(now):
+            self._worker.woke_up(now)
+            self._runs.doubt()
+            self._jobs_at = now
+
     def flush(self, now: float) -> list[Effect]:
         """Perform everything that is due, and send the collected messages. Must be called after each batch of input,
         and at `deadline`."""
@@ -546,6 +555,8 @@ class Node:
                     has_cut = member.is_guest and member.status is Status.LEFT
                     if member.id not in spared:
                         result += self._runs.node_gone(member.id, now, member if has_cut else None)
+                    elif self._registry.stands_back:  # This node is cut off, so others may have taken its runs.
+                        self._runs.doubt()
                 case _:
                     pass
         return result

@@ -6,13 +6,16 @@ Invariants:
 2. While it stands back (`owner/pulses.py`), the members that it has declared dead for their silence stay members for
    its runs. Their next owner would otherwise find the attempts on those nodes lost. If no other node takes the runs,
    this ends after `_PATIENCE` answers of the store.
+3. After a fault has healed, connections need some seconds to open again. If the next fault comes meanwhile, a healthy
+   member may have no working link. So a silent member stays a member for the runs for a grace period of `RECONNECT_S`
+   if one of its links was cut just before, or if all nodes that could relay for it were absent.
 """
 
 import math
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.owner.owner import Owner
-from meshflow.core.upkeep.node_list import NodeRegistry
+from meshflow.core.upkeep.node_list import RECONNECT_S, NodeRegistry
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
@@ -21,7 +24,8 @@ from meshflow.protocol.requests import Reach
 
 MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | MemberLeft
 
-_PATIENCE = 12
+_PATIENCE = 20
+"""The other nodes need this time to declare a deaf node dead, and for their own grace period."""
 
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
@@ -41,7 +45,8 @@ class Standing:
         """As in `Member`, according to the shell."""
         self._membership, self._registry, self._runs = membership, registry, runs
         self._spared: dict[NodeId, tuple[Member, int]] = {}
-        """The members of invariant 2, each with the number of the answer at which this ends."""
+        """The members of invariants 2 and 3, each with the number of the answer at which invariant 2 ends."""
+        self._grace_until: dict[NodeId, float] = {}
         self._missed_count, self._store_due_at = 0, now + _STORE_IDLE_S
         self._steady_at = now
 
@@ -73,11 +78,25 @@ class Standing:
         has_ended = isinstance(event, MemberLeft) or (isinstance(event, MemberDied) and event.has_crashed)
         pulses.note_end(member.id, is_certain=has_ended)
         self._spared.pop(member.id, None)
+        self._grace_until.pop(member.id, None)
         if isinstance(event, MemberSuspected | MemberDied) and not (has_ended or member.is_keeper):
             self._registry.suspect(now)
-            if isinstance(event, MemberDied) and self._registry.stands_back:
+            if isinstance(event, MemberDied) and self._follows_fault(member, now):
+                self._grace_until[member.id] = now + RECONNECT_S
+            if isinstance(event, MemberDied) and (self._registry.stands_back or member.id in self._grace_until):
                 self._spared[member.id] = member, pulses.read_count + _PATIENCE
         return member.id in self._spared
+
+    def _follows_fault(self, silent: Member, now: float) -> bool:
+        """Whether an earlier fault may explain the silence of a member (invariant 3)."""
+        membership, hosts = self._membership, (self._membership.me.host, silent.host)
+        if silent.host == membership.me.host:
+            return False
+        if membership.had_cut_link(silent.id, RECONNECT_S, now):
+            return True
+        others = [each for each in membership.members.values() if each.host not in hosts and not each.is_keeper]
+        relays = [each for each in others if not self._runs.pulses.has_ended(each.id)]
+        return bool(relays) and all(membership.was_absent(each, RECONNECT_S, now) for each in relays)
 
     def update(self, now: float) -> list[NodeId]:
         """Must be called after each batch of input. Returns the members that are no longer spared."""
@@ -88,13 +107,15 @@ class Standing:
             return []
         stands_back, count = self._registry.stands_back, self._runs.pulses.read_count
         over = [node for node, (_, last) in self._spared.items() if not stands_back or count >= last]
+        self._grace_until = {node: until for node, until in self._grace_until.items() if now < until}
+        over = [node for node in over if node not in self._grace_until]
         for node in over:
             del self._spared[node]
         return over
 
     def deadline(self) -> float:
         """When `update` is next due without any input."""
-        return self._store_due_at
+        return min([self._store_due_at, *self._grace_until.values()])
 
     def hindrances(self, now: float) -> tuple[Hindrance, ...]:
         """What this node has found wrong with others."""

@@ -110,6 +110,11 @@ class ClientConnection:
         """The address in use, as soon as the node has answered."""
         return str(self._dealers[0].address)
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the node's host has acknowledged nothing for so long that a new connection would be faster."""
+        return self._dealers[0].stalled_s >= self._settings.stall_s
+
     def send(self, message: Message) -> None:
         """Send a message. Before the connection is open, the message waits. Only an answer shows that it has arrived.
 

@@ -6,6 +6,10 @@ gone. For a seed, whose id is not known yet, the connection belongs to its addre
 If there are several keys or addresses, a connection tries all of them until one succeeds (`dealers.py`), and messages
 wait here meanwhile. If the connection breaks, the peer may have changed its key or its networks, so all are tried
 again. A failure at one address means nothing as long as another may still succeed.
+
+While a link is cut, TCP doubles its pause between retransmissions, so a connection may stay silent for half a minute
+after the link has healed. Therefore each urgent message replaces its connection if that has stalled. A new connection
+tries again every few seconds.
 """
 
 import time
@@ -219,6 +223,8 @@ class Connections:
     def send(self, target: Target, data: bytes, *, is_urgent: bool) -> bool:
         """Send a message over the connection to `target`, which is opened if necessary. Urgent messages are not kept
         back. False: the message was dropped, because the queue is full or no connection can be opened."""
+        if is_urgent:
+            self._replace_if_stalled(target)
         connection = self._open.get(target) or self._connect(target)
         if connection is None:
             return False
@@ -236,6 +242,11 @@ class Connections:
         self._reconnect(connection)
         fresh = self._open.get(target)
         return fresh is not None and self._enqueue(fresh, data, is_urgent)
+
+    def _replace_if_stalled(self, target: Target) -> None:
+        connection = self._open.get(target)
+        if connection is not None and connection.dealers[0].stalled_s >= self._settings.stall_s:
+            self._reconnect(connection)
 
     def _is_stuck(self, connection: _Connection) -> bool:
         """Whether the dealer that could succeed may have stopped trying. With several addresses, that may be any of

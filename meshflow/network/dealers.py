@@ -36,6 +36,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, NobodyThere, NotANode, Silent, Unreachable, WrongKey
 from meshflow.network.sockets import FAILED_HANDSHAKE, Context, Monitor, Socket, SocketEvent, dial
+from meshflow.network.tcp_info import stalled_s
 from meshflow.protocol.structs import Struct
 
 GREETING = b"\0hello"
@@ -61,6 +62,13 @@ class Dealer(Struct, frozen=False, eq=False):
     """Whether it is still unknown if the right node is at the address."""
     problem: Unreachable | None = None
     """The last failure since a handshake."""
+    descriptor: int = -1
+    """The descriptor of the latest TCP connection."""
+
+    @property
+    def stalled_s(self) -> float:
+        """For how long TCP has retransmitted in vain on the open connection; 0 if it does not."""
+        return stalled_s(self.descriptor) if self.diagnosis.is_ready else 0.0
 
     @property
     def is_usable(self) -> bool:
@@ -69,6 +77,9 @@ class Dealer(Struct, frozen=False, eq=False):
 
     def feed(self, event: SocketEvent, value: int) -> Unreachable | None:
         """Process an event of the monitor, and return its meaning. This may send on the socket."""
+        if event is SocketEvent.CONNECTED:
+            self.descriptor = value
+            return None
         problem = self.diagnosis.feed(event, value, time.monotonic())
         self.problem = None if self.diagnosis.is_ready else problem or self.problem
         if event is SocketEvent.READY and self.must_greet:

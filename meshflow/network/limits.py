@@ -53,6 +53,9 @@ class TransportSettings(Struct):
     max_sockets: int = 16_383
     """The maximum number of sockets of one node. A peer needs three sockets and five descriptors. The limit of the
     system is often lower."""
+    stall_s: float = 3.0
+    """A connection to a peer is replaced if TCP retransmits, and the peer's host has acknowledged nothing for this
+    time. The value must be longer than a few round trips."""
 
     def __post_init__(self) -> None:
         for field in fields(self):

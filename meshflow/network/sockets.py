@@ -105,6 +105,8 @@ class SocketEvent(enum.IntEnum):
 
     CONNECTING = zmq.EVENT_CONNECT_DELAYED
     """TCP is connecting."""
+    CONNECTED = zmq.EVENT_CONNECTED
+    """TCP has connected. The value is the descriptor."""
     ACCEPTED = zmq.EVENT_ACCEPTED
     """A ROUTER has accepted a connection. The value is its descriptor."""
     CONNECT_FAILED = zmq.EVENT_CLOSED

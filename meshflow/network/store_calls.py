@@ -10,7 +10,7 @@ from meshflow.network.address import BadAddress
 from meshflow.network.client_connection import ClientConnection
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
-from meshflow.network.problems import ConnectionLost, MessageTooLarge, Unreachable
+from meshflow.network.problems import ConnectionLost, MessageTooLarge, Silent, Unreachable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.member import Destination
 from meshflow.protocol.structs import replace
@@ -23,7 +23,8 @@ class StoreCalls:
     """Sends requests to one node at a time, over a ClientConnection that is kept while that node answers. `keys`
     returns the keys of the mesh, and is called for each new ClientConnection. `timeout_s` is the maximum time for an
     answer. It must be long enough to transfer `max_message_bytes` on the slowest link. `mesh` is the name of the
-    caller's mesh. `detour` returns the address of a node that passes requests on to a holder whose link is cut."""
+    caller's mesh. `detour` returns the address of a node that passes requests on to a holder whose link is cut.
+    `is_alive` says whether such a node is still worth waiting for."""
 
     def __init__(
         self,
@@ -32,7 +33,9 @@ class StoreCalls:
         timeout_s: float = 10.0,
         mesh: str = "",
         detour: Callable[[Destination], Destination | None] = lambda _: None,
+        is_alive: Callable[[Destination], bool] = lambda _: True,
     ) -> None:
+        self._is_alive = is_alive
         self._detour = detour
         self._keys = keys
         self._settings = settings or TransportSettings()
@@ -74,9 +77,16 @@ class StoreCalls:
             match connection.receive(min(left_s, _POLL_S)):
                 case StoreAnswers(number=ask.number) as answers:
                     return answers
-                case None if helper is None and self._detour(holder) is not None:
+                case None if self._has_better_route(holder, helper):
                     return self._ask(holder, ask)
+                case None if connection.is_stalled:
+                    raise Silent(connection.address, is_whole_host=True)
         return None
+
+    def _has_better_route(self, holder: Destination, helper: Destination | None) -> bool:
+        """A request stays with a living helper. Otherwise a large request that clogs the direct link would change its
+        route forever."""
+        return self._detour(holder) != helper and (helper is None or not self._is_alive(helper))
 
     def _connection_to(self, holder: Destination) -> ClientConnection:
         if self._connection is None or self._connection.destination != holder:

@@ -275,7 +275,7 @@ class NodeLoop:
         now = self._now()
         if late_s > LATE_S:
             cpu_before_s, self._cpu_s = self._cpu_s, time.process_time()
-            self.node.membership.loop_was_late(late_s, now, self._cpu_s - cpu_before_s)
+            self.node.loop_was_late(late_s, now, self._cpu_s - cpu_before_s)
         self.transport.tick(now)
         self._turn()
 

@@ -53,7 +53,7 @@ from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
-from meshflow.protocol.member import Destination, Endpoints, Member, upgrade_steps
+from meshflow.protocol.member import Destination, Endpoints, Member, Status, upgrade_steps
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
@@ -233,9 +233,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
 
-    def borrow() -> Store:
-        calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh, detour=partial(_detour, node))
-        return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds)))
+    borrow = partial(_borrow_store, node, ring, limits, options, locator)
 
     def storage(on_state: Callable[[str], None]) -> StoreThread:
         return StoreThread(partial(locator.open, borrow), loop, locator.observe(on_state), locator.version)
@@ -389,6 +387,15 @@ def _follow_host(shell: NodeLoop, locator: StoreLocator, moved: asyncio.Event) -
         shell.update_self(**fields)
 
 
+def _borrow_store(
+    node: Node, ring: KeyRing, limits: TransportSettings, options: NodeOptions, locator: StoreLocator
+) -> Store:
+    """The store of another node."""
+    detour, is_alive = partial(_detour, node), partial(_is_alive, node)
+    calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh, detour=detour, is_alive=is_alive)
+    return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds)))
+
+
 def _holders(node: Node, join: Sequence[str]) -> list[Destination]:
     """The addresses at which the store of the mesh may be reached: those of members that have it, or else the seeds of
     this node. Members without the store are left out. Otherwise, while the node with the store is away, such nodes
@@ -408,6 +415,12 @@ def _detour(node: Node, holder: Destination) -> Destination | None:
     members, detours = node.membership.members, dict(node.membership.links.detours)
     pairs = [(members.get(peer), members.get(helper)) for peer, helper in detours.items()]
     return next((helper.destination for peer, helper in pairs if peer and helper and peer.destination == holder), None)
+
+
+def _is_alive(node: Node, helper: Destination) -> bool:
+    """Whether the member at this destination is neither suspect nor gone."""
+    members = list(node.membership.members.values())  # A copy, because the thread of the store calls this.
+    return any(member.destination == helper and member.status is Status.ALIVE for member in members)
 
 
 async def _stay_registered(

@@ -23,6 +23,7 @@ from meshflow.protocol.messages import (
     ProbeAck,
     Reports,
     ReportsAck,
+    Returned,
     RunOpen,
     Signal,
     SignalAnswer,
@@ -259,6 +260,19 @@ def test_offers_from_non_members_are_ignored() -> None:
     noding.handle(ANN, gone(member(ANN), Status.LEFT))
     noding.handle(ANN, Offer({"task": 1}))
     assert not any(isinstance(message, Demand) for message in noding.pop_sent(ANN))
+
+
+@pytest.mark.parametrize(("stopped_s", "is_returned"), [(0.5, False), (30.0, True)])
+def test_a_job_that_has_waited_for_a_node_in_a_long_stop_is_returned(stopped_s: float, is_returned: bool) -> None:
+    noding = Noding(member(ANN))
+    old, new = (attempt(task, run=RunId("other/d:1")) for task in range(2))
+    noding.node.loop_was_late(stopped_s, stopped_s)
+    noding.handle(ANN, Work((job(old),), {"digest": b"code"}, 0), stopped_s + 0.01)
+    noding.settle(stopped_s + 1.0)
+    noding.handle(ANN, Work((job(new),), {}, 0), stopped_s + 1.0)
+    reports = [report for each in noding.pop_sent(ANN) if isinstance(each, Reports) for report in each.reports]
+    started = [start.job.attempt for start in noding.starts]
+    assert (reports, started) == (([Returned(old)], [new]) if is_returned else ([], [old, new]))
 
 
 def test_owner_can_cancel_and_stop_attempts_on_worker() -> None:

@@ -113,6 +113,21 @@ def test_the_next_holder_answers_when_the_first_is_silent(opened: ExitStack) -> 
     assert answered(store) == [None]
 
 
+def test_a_request_leaves_a_helper_that_has_failed(opened: ExitStack) -> None:
+    holder, helper = (opened.enter_context(closing(Holder(MemoryStore()))) for _ in range(2))
+    helper.is_mute = True
+    calls = StoreCalls(
+        lambda: (KEY,),
+        SETTINGS,
+        timeout_s=PATIENCE_S,
+        detour=lambda _: None if helper.late else helper.address,
+        is_alive=lambda _: not helper.late,
+    )
+    with closing(calls):
+        assert calls(holder.address, StoreAsk(1, (LoadRun(_RUN),))) == StoreAnswers(1, (None,))
+    assert helper.late
+
+
 def answered(store: RemoteStore) -> list[Answer]:
     """What the store says, though a machine that is busy may be silent for a while, too."""
     while True:

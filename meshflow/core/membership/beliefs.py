@@ -84,6 +84,8 @@ class Beliefs:
         time of the break."""
         self.deaf: dict[NodeId, tuple[float, float]] = {}
         """The members that talk as if they had not heard this node, with the first and the last time of that."""
+        self.relayed_at: dict[NodeId, float] = {}
+        """The last time at which a member answered a probe through a helper, which may be this node."""
         self._contact_at: dict[NodeId, float] = {}
         self._back_at: dict[NodeId, float] = {}
         """The times at which members returned that this node had considered dead."""
@@ -116,6 +118,10 @@ class Beliefs:
         connection, and do not count."""
         data_ends_at = self.cut_off.get(member, -math.inf) + self._settings.hint_timeout_s
         return self._contact_at.get(member, -math.inf) > max(at, data_ends_at)
+
+    def is_back_since(self, member: NodeId, at: float) -> bool:
+        """Whether `member` was considered dead here, and has returned after `at`."""
+        return self._back_at.get(member, -math.inf) > at
 
     def news_for(self, peer: NodeId) -> News:
         """The news for `peer`: first the claims about the peer itself, then the news that was sent least often."""
@@ -386,6 +392,7 @@ class Beliefs:
         self.queue.drop(member)
         self._contact_at.pop(member, None)
         self.deaf.pop(member, None)
+        self.relayed_at.pop(member, None)
 
 
 class LocalHealth:

@@ -21,6 +21,8 @@ class Links:
     def __init__(self, pause_s: float) -> None:
         self.detours: dict[NodeId, NodeId] = {}
         """The helper for each member that this node does not reach itself."""
+        self.relayed_from: dict[NodeId, None] = {}
+        """The members whose messages have come through a helper since the link last worked."""
         self.cached_deadline = CachedDeadline()
         self.pause_s = pause_s
         self._unanswered: dict[NodeId, bool] = {}
@@ -51,6 +53,7 @@ class Links:
         """A check has ended with an answer of `peer` or of a helper; None: without any."""
         if answerer is None or answerer == peer:
             self.detours.pop(peer, None)
+            self.relayed_from.pop(peer, None)
         else:
             self.detours[peer] = answerer
 

@@ -167,6 +167,19 @@ class Membership:
         found = [peer for peer, (first, last) in self._beliefs.deaf.items() if last > max(since, first + least_s)]
         return [self.members[peer] for peer in found if self.members[peer].status is not Status.LEFT]
 
+    def had_cut_link(self, member: NodeId, within_s: float, now: float) -> bool:
+        """Whether some node has needed a helper to reach `member` within this time."""
+        return self._beliefs.relayed_at.get(member, -math.inf) > self._own_time(now) - within_s
+
+    def was_absent(self, member: Member, within_s: float, now: float) -> bool:
+        """Whether `member` is not alive, or has returned from the dead within this time."""
+        is_back = self._beliefs.is_back_since(member.id, self._own_time(now) - within_s)
+        return is_back or member.status is not Status.ALIVE
+
+    def may_seem_dead(self, silent_s: float) -> bool:
+        """Whether another node may have declared this node dead if it was silent for this time."""
+        return silent_s >= self._settings.suspicion_mult * self._settings.probe_interval_s and len(self.nodes()) > 1
+
     def is_starved(self, now: float) -> bool:
         """Whether this node has often been unable to run lately."""
         return self._beliefs.health.is_starved(now)
@@ -264,7 +277,7 @@ class Membership:
             case ProbeAck(seq=seq, news=news):
                 effects = self._beliefs.apply_news(news, sender, now)
                 if (probe := self._probes.acked(seq, sender)) is not None:
-                    self._note_answerer(probe, sender)
+                    self._note_answerer(probe, sender, now)
                     effects += self._succeed(probe)
             case ProbeRequest(news=news):
                 effects = [*self._beliefs.apply_news(news, sender, now), *self._probe_for(sender, message, now)]
@@ -372,13 +385,23 @@ class Membership:
         probe.is_check = True
         return [self._probe(probe)]
 
-    def _note_answerer(self, probe: PendingProbe, answerer: NodeId) -> None:
+    def _note_answerer(self, probe: PendingProbe, answerer: NodeId, now: float) -> None:
+        if self._shows_cut_link(probe, answerer, now) and probe.target in self.members:
+            self._beliefs.relayed_at[probe.target] = now
         if probe.is_check:
             self.links.checked(probe.target, answerer)
         elif answerer != probe.target:
             self.links.expect(probe.target)
         if answerer == probe.target and self.members.get(answerer, self.me).status is Status.ALIVE:
             self._beliefs.deaf.pop(answerer, None)
+
+    def _shows_cut_link(self, probe: PendingProbe, answerer: NodeId, now: float) -> bool:
+        """Whether an answer shows that the target works, but has a cut link. A helper also vouches for a deaf member
+        that still talks, so a helper's answer does not count while the target's messages arrive directly."""
+        if answerer == probe.target:
+            return probe.asker is not None
+        since = now - _REACH_ROUNDS * self._settings.probe_interval_s
+        return probe.target in self.links.relayed_from or not self._beliefs.has_contact_since(probe.target, since)
 
     def _has_recent_contact(self, target: NodeId, now: float) -> bool:
         # This is as good as an answer. In a small mesh, the member has often just probed this node, or answered.

@@ -32,6 +32,7 @@ def unwrap(membership: Membership, sender: NodeId, message: Message) -> tuple[No
         membership.links.answered(sender)
     elif isinstance(message, Relayed) and message.target == membership.me.id and message.origin in membership.members:
         membership.links.expect(message.origin)  # The answers may need a detour too.
+        membership.links.relayed_from[message.origin] = None
         try:
             return message.origin, wire.decode_message(message.data, len(message.data))
         except PeerError:

@@ -28,6 +28,10 @@ _SEEN_WITHIN_S = 60.0
 _NAMED_WITHIN_S = 30 * 86400.0
 """The names of nodes that were seen within this time are read from the store."""
 
+RECONNECT_S = 8.0
+"""Within this time after a link has healed, its nodes have connected again and refuted their deaths. It is above the
+sum of the transport's `connect_timeout_s` and `max_reconnect_s`."""
+
 _FIRST_PULSE_S = 0.5
 
 _WATCH_COUNT = 10
@@ -61,12 +65,15 @@ class NodeRegistry:
         """The last one that was sent; None: none was."""
         self._is_watching, self._has_left = True, False
         self._watch_count = 0
+        self._rejoin_until: float | None = None
+        """Set while this node, which was cut off from several working nodes, waits until all are members again. It
+        would otherwise take over a run, and find the attempts on the missing nodes lost."""
 
     @property
     def stands_back(self) -> bool:
         """See `pulses.py`. Without a store of its own, the node needs no proof that another one works."""
         is_stranded = self._pulses.reach is Reach.NONE and not self._membership.me.has_store
-        return is_stranded or (self._is_watching and self._pulses.is_outranked)
+        return is_stranded or self._rejoin_until is not None or (self._is_watching and self._pulses.is_outranked)
 
     def note_runs(self, is_owner: bool, now: float) -> None:
         """Whether the node manages runs now. Short ones cause no pulse."""
@@ -114,7 +121,12 @@ class NodeRegistry:
         was_wanted, pulses.reach = pulses.is_wanted, self._membership.reach(now)
         pulses.observe(recent, self._entry)
         self._watch_count -= 1
-        is_doubtful = self._watch_count > 0 or pulses.is_outranked or bool(self.strays(is_certain=False))
+        strays = self.strays(is_certain=False)
+        if pulses.is_outranked and len(strays) > 1:
+            self._rejoin_until = now + RECONNECT_S
+        elif self._rejoin_until is not None and (not strays or now >= self._rejoin_until):
+            self._rejoin_until = None
+        is_doubtful = self._watch_count > 0 or pulses.is_outranked or bool(strays)
         is_joining = pulses.reach is Reach.NONE and pulses.read_count < _WATCH_COUNT
         self._is_watching = was_wanted or is_doubtful or is_joining
         if not self._is_watching:

@@ -14,6 +14,8 @@ Invariants:
 6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
 7. The owner hears of a stuck attempt once it has stood still for a fifth of its time. So a short hitch does not cost
    hours of work.
+8. A node that wakes up from a long stop returns the jobs that have waited here or in its sockets. Their owners may have
+   given them to other nodes long ago.
 
 `credit.py` decides how much credit each owner gets, and `bookings.py` which jobs with needs the node takes.
 """
@@ -77,6 +79,9 @@ _BUSY_FACTOR = 10
 _PLAIN_TURN_S = 0.1
 """The time for a plain job to arrive after it was its turn, before a job with needs gets the slot."""
 
+_WAKING_S = 0.5
+"""The time in which a node that was stopped reads the messages that have waited for it."""
+
 STUCK_S = 6.0
 """Without progress for this time, an attempt is stuck."""
 
@@ -111,6 +116,8 @@ class Worker:
         """The number of slots that the shell knows."""
         self._ahead_since = math.inf
         """The time since which jobs are started in advance, or at which these were last looked at."""
+        self._waking_until: float | None = None
+        """No job starts until this time (invariant 8)."""
         self._signals = PendingSignals()
         self.backlog = Backlog(spool, settings.max_backlog_bytes)
         """The storage for waiting reports and values, with a common limit for their memory."""
@@ -222,6 +229,10 @@ class Worker:
         """Ignore the jobs of these attempts if they still arrive. Those that are here may have another owner by now."""
         for attempt in [each for each in attempts if each not in self._held]:
             self._ended.note(attempt, None)
+
+    def woke_up(self, now: float) -> None:
+        """This node was stopped for so long that it may have been declared dead."""
+        self._waking_until = now + _WAKING_S
 
     def interrupt(self, grace_s: float) -> list[Effect]:
         """End the running tasks that go on from their checkpoints elsewhere. They have this time to write one."""
@@ -361,6 +372,9 @@ class Worker:
         """Start jobs in free slots, and send the collected reports, credit and signals. Called after every batch of
         input."""
         effects = self._probe_callers(now) if now >= self.callers.deadline() else []
+        if self._waking_until is not None and now >= self._waking_until:
+            self._waking_until = None
+            self._return_waiting()
         if self._is_overfull:
             effects += self._shed_jobs()
         if self.bookings.is_active:
@@ -371,7 +385,7 @@ class Worker:
             effects += self._return_surplus(now)
         effects += self._fetches
         self._fetches.clear()
-        if not self.is_draining:
+        if not self.is_draining and self._waking_until is None:
             self._credit.grant(slots - len(self._held), self._prefetch(now), now)
         if self._leases:
             effects += self._shorten_leases()
@@ -388,7 +402,8 @@ class Worker:
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        due = min(self._holding_at, self._credit.deadline(), self._signals.deadline())
+        grant_at = self._credit.deadline() if self._waking_until is None else self._waking_until
+        due = min(self._holding_at, grant_at, self._signals.deadline())
         due = min(due, self._lookups.deadline(), self.callers.deadline())
         if self.bookings.is_active:
             due = min(due, self.bookings.deadline(), self._plain_until if self._plain_until > -math.inf else due)
@@ -440,9 +455,12 @@ class Worker:
     def return_all(self) -> list[Effect]:
         """Return every job that has not started, and accept no more (drain)."""
         self.is_draining = True
+        self._return_waiting()
+        return self._recall()
+
+    def _return_waiting(self) -> None:
         while held := self._held.first:
             self._return_job(held)
-        return self._recall()
 
     @property
     def _slots(self) -> int:
@@ -454,7 +472,7 @@ class Worker:
         if slots != self._announced_slots:
             self._announced_slots = slots
             effects.append(Resize(slots))
-        room = self._room(slots, now) if self._held.waiting_count else 0
+        room = self._room(slots, now) if self._held.waiting_count and self._waking_until is None else 0
         while self._held.started_count < room and self._held.waiting_count:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))

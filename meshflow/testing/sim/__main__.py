@@ -2,6 +2,7 @@
 
     python -m meshflow.testing.sim --seed 7
     python -m meshflow.testing.sim --seeds 0-999 --trouble rough
+    python -m meshflow.testing.sim --seeds 0-299 --trouble sequence
 
 One seed always gives the same simulation. A range of seeds gives one line for each seed that broke an invariant. The
 exit code is 1 if there is one.

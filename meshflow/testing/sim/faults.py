@@ -99,7 +99,7 @@ class Faults:
                 shell.resume()
         while len(cluster.alive()) < 3:
             cluster.add_node()
-        self._note("all faults have ended")
+        self.note("all faults have ended")
 
     def _inject(self, seconds: float) -> None:
         profile = self.profile
@@ -120,16 +120,16 @@ class Faults:
 
     def _replace(self, share: float) -> None:
         if len(self.cluster.alive()) < 3 or self._rng.random() < share:
-            self._note(f"start {self._name(self.cluster.add_node())}")
+            self.note(f"start {self._name(self.cluster.add_node())}")
 
     def _kill(self) -> None:
         victim, with_host = self._pick(), self._rng.random() < 0.3
-        self._note(f"kill {self._name(victim)}{' with its host' if with_host else ''}")
+        self.note(f"kill {self._name(victim)}{' with its host' if with_host else ''}")
         self.cluster.kill(victim, with_host)
         self._replace(0.7)
 
     def _kill_all(self) -> None:
-        self._note("kill all nodes, and start as many")
+        self.note("kill all nodes, and start as many")
         victims = self.cluster.alive()
         for victim in victims:
             self.cluster.kill(victim)
@@ -140,13 +140,13 @@ class Faults:
     def _cut(self) -> None:
         cluster, network = self.cluster, self.cluster.network
         if (network.cuts or cluster.store_faults.cut_off) and self._rng.random() < self.profile.heal_share:
-            self._note("heal the network")
+            self.note("heal the network")
             network.heal()
             cluster.store_faults.cut_off.clear()
             return
         victim, alive = self._pick(), cluster.alive()
         kind = self._rng.choice(("in", "out", "both", "split", "store"))
-        self._note(f"cut {self._name(victim)}: {kind}")
+        self.note(f"cut {self._name(victim)}: {kind}")
         if kind in ("in", "both"):
             network.cut(alive, [victim])
         if kind in ("out", "both"):
@@ -162,32 +162,33 @@ class Faults:
     def _pause(self) -> None:
         paused = [node for node in self.cluster.alive() if self.cluster.nodes[node].life.is_paused]
         if paused and self._rng.random() < 0.6:
-            self._note(f"resume {self._name(paused[0])}")
+            self.note(f"resume {self._name(paused[0])}")
             self.cluster.nodes[paused[0]].resume()
             return
         victim = self._pick()
-        self._note(f"pause {self._name(victim)}")
+        self.note(f"pause {self._name(victim)}")
         self.cluster.nodes[victim].pause()
 
     def _outage(self) -> None:
         profile = self.cluster.store_faults
         profile.is_down = not profile.is_down
-        self._note("the store goes away" if profile.is_down else "the store is back")
+        self.note("the store goes away" if profile.is_down else "the store is back")
 
     def _drain(self) -> None:
         victim = self._pick()
-        self._note(f"drain {self._name(victim)}")
+        self.note(f"drain {self._name(victim)}")
         self.cluster.drain(victim)
         self._replace(1.0)
 
     def _slow(self) -> None:
         victim = self._pick()
-        self._note(f"slow {self._name(victim)} down")
+        self.note(f"slow {self._name(victim)} down")
         self.cluster.nodes[victim].life.slowness = _SLOWNESS
         self.cluster.network.lag_s[victim] = _LAG_S
 
     def _name(self, node: NodeId) -> str:
         return f"{self.cluster.nodes[node].core.membership.me.name} ({node})"
 
-    def _note(self, text: str) -> None:
+    def note(self, text: str) -> None:
+        """Record a fault at the current time."""
         self.applied.append((self.cluster.now, text))

@@ -13,10 +13,11 @@ from meshflow.testing.sim.broken_host import FAULTS, BrokenHost
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
+from meshflow.testing.sim.sequences import SEQUENCE, FaultSequence, random_steps
 from meshflow.testing.sim.workloads import CAPACITY, submit_random
 
-TROUBLES = (*FAULT_PROFILES, *FAULTS)
-"""Many faults that come and go, or one of a host that stays."""
+TROUBLES = (*FAULT_PROFILES, *FAULTS, SEQUENCE)
+"""Many faults that come and go, one of a host that stays, or single faults that follow each other."""
 
 FINAL_S = 30.0
 """The seconds within which all runs must end after the end of all faults."""
@@ -89,11 +90,17 @@ class Simulation:
 
     def _inject_faults(self) -> None:
         scenario = self.scenario
-        for _ in range(scenario.nodes or (3 if scenario.trouble in FAULTS else 4 + scenario.seed % 2)):
+        for _ in range(scenario.nodes or (4 + scenario.seed % 2 if scenario.trouble in FAULT_PROFILES else 3)):
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
         if scenario.trouble in FAULTS:
             BrokenHost(self.cluster, scenario.trouble, self._rng).run(scenario.runs)
+            self.faults.heal()
+            return
+        if scenario.trouble == SEQUENCE:
+            is_embedded = scenario.seed % 2 == 1
+            steps = random_steps(self._rng, len(self.cluster.nodes), is_embedded=is_embedded)
+            FaultSequence(self.cluster, self.faults.note, is_embedded=is_embedded).run(steps, scenario.runs)
             self.faults.heal()
             return
         within_s = self.faults.profile.seconds

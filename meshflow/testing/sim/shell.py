@@ -29,6 +29,7 @@ from meshflow.protocol.effects import (
     SendTo,
     Start,
 )
+from meshflow.protocol.events import Event, MemberJoined
 from meshflow.protocol.messages import Message
 from meshflow.testing.sim.commits import Commits, StoreFaults
 from meshflow.testing.sim.shelves import Shelf
@@ -51,6 +52,8 @@ class Shell:
         self.life = Lifecycle()
         self._world = world
         self._wake_at = math.inf
+        self._forgotten: dict[NodeId, None] = {}
+        """With `World.tcp`: the dead peers to which the transport has no route, until they send or join again."""
         self._commits = Commits(world, store_faults, core.id, self.life, self._on_answers)
         self._shelf = Shelf(world, self.life, self._commits)
         world.shelves[core.id] = self._shelf.blobs
@@ -81,6 +84,7 @@ class Shell:
 
     def receive(self, sender: NodeId, message: Message) -> bool:
         """Receive a message; a paused node does so after its pause. False: the node is dead."""
+        self._forgotten.pop(sender, None)
         self.input(lambda core: core.handle(*unwrap(core.membership, sender, message), self._world.clock.now))
         return self.life.is_alive
 
@@ -115,7 +119,7 @@ class Shell:
         now = self._world.clock.now
         late_s = now - self._wake_at
         if late_s > _LATE_S:
-            self.core.membership.loop_was_late(late_s, now)
+            self.core.loop_was_late(late_s, now)
         self.life.resume()
 
     # --- inside ---
@@ -149,12 +153,23 @@ class Shell:
             self._wake_at = math.inf
             self._flush()
 
+    def _emit(self, event: Event) -> None:
+        if isinstance(event, MemberJoined):
+            self._forgotten.pop(event.member.id, None)
+        self._world.emit(self.id, event)
+
+    def _forget(self, peer: NodeId) -> None:
+        if self._world.tcp is not None:
+            self._world.tcp.close((self.id, peer))
+            self._forgotten[peer] = None
+
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in effects:
             match effect:
                 case Send():
                     routed = route(self.core.membership, effect)
-                    self._world.send(self.id, routed.to, routed.message)
+                    if routed.to not in self._forgotten:
+                        self._world.send(self.id, routed.to, routed.message)
                 case SendTo(address=address, message=message):
                     self._world.send_to(self.id, address, message)
                 case Ask():
@@ -170,14 +185,16 @@ class Shell:
                 case AnswerTask():
                     self._tasks.answer(effect)
                 case Emit(event=event):
-                    self._world.emit(self.id, event)
+                    self._emit(event)
                 case SaveBlobs(keys=keys, number=number):
                     self._shelf.save(keys, partial(self._on_saved, number))
                 case FetchBlobs(run=run, values=values):
                     self._shelf.fetch(values, partial(self._on_fetched, run))
                 case DropBlobs(run=run, keys=keys):
                     self._shelf.drop(run, keys)
-                case NotifyStopping() | Forget() | Compare():
+                case Forget(peer=peer):
+                    self._forget(peer)
+                case NotifyStopping() | Compare():
                     pass
                 case _:
                     assert_never(effect)

@@ -20,6 +20,7 @@ from meshflow.protocol.messages import Message
 from meshflow.protocol.records import State, Value
 from meshflow.store.base import Store
 from meshflow.testing.sim.network import Network
+from meshflow.testing.sim.tcp import Tcp
 
 
 class Listener(Protocol):
@@ -59,6 +60,8 @@ class World:
         self.rng = random.Random(seed)
         self.clock = Clock()
         self.network = Network(random.Random(self.rng.random()))
+        self.tcp: Tcp | None = None
+        """None: messages into a cut link are lost, and a healed link works at once."""
         self.store = store
         self.events: list[tuple[float, NodeId, Event]] = []
         """(time, node, event)."""
@@ -96,8 +99,14 @@ class World:
 
     def send(self, sender: NodeId, to: NodeId, message: Message) -> None:
         """Send a message."""
+        self.sent[type(message).__name__] += 1
+        if self.tcp is None:
+            self._transmit(sender, to, message)
+        else:
+            self.tcp.send((sender, to), lambda: self._transmit(sender, to, message), self.clock.now)
+
+    def _transmit(self, sender: NodeId, to: NodeId, message: Message) -> None:
         kind = type(message).__name__
-        self.sent[kind] += 1
         listener = self._listeners.get(to)
         if listener is None:
             return
