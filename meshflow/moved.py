@@ -287,7 +287,8 @@ _DEFINITIONS = {
     "core.owner.active_attempts": "Handouts:ActiveAttempts",
     "core.owner.admission": "Birth:Admission birth_of:admit",
     "core.owner.blob_tracker": "OwnedBlobs:BlobTracker",
-    "core.owner.dagowner": "Tally:ProgressWriter",
+    "core.owner.dagowner": "Tally:core.owner.dag_writer.ProgressWriter "
+    "ProgressWriter:core.owner.dag_writer.ProgressWriter",
     "core.owner.inquiry": "Inquiry:TakeoverInquiry",
     "core.owner.jobs": "Jobs:JobFactory Made:PreparedJob",
     "core.owner.owner": "OwnedRuns:Owner hand_out:dispatch_jobs",

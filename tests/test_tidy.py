@@ -350,14 +350,6 @@ MAY_PARSE = {
     "machines/doctor/checkup.py": "lays out why a host has no replica",
     "packing/bundles.py": "adds advice to an error of pickling",
 }
-NOT_YET_CONVERTED = (
-    "core/caller/caller.py",
-    "core/dispatch/fits.py",
-    "core/owner/setbacks.py",
-    "core/reasons.py",
-    "core/run/outcome.py",
-    "session/runs/explanation.py",
-)
 
 
 def parsed_expressions(node: ast.AST) -> list[ast.expr]:
@@ -385,7 +377,7 @@ def is_outcome_text(node: ast.AST) -> bool:
 
 def test_only_the_adapter_parses_the_text_of_an_outcome() -> None:
     def rule(module: Module) -> Iterator[str]:
-        for node in () if module.inside in (*MAY_PARSE, *NOT_YET_CONVERTED) else module.nodes:
+        for node in () if module.inside in MAY_PARSE else module.nodes:
             if any(is_outcome_text(part) for text in parsed_expressions(node) for part in ast.walk(text)):
                 yield f"{module.at(node)}: use the fields of the Outcome instead of parsing its text"
 

@@ -65,6 +65,7 @@ class SubmitOptions(TypedDict, total=False):
     id: str | None
     here: bool
     pool: str | None
+    priority: int
     environment: str | Path | None
     remake: bool
     trace: bool
@@ -324,6 +325,7 @@ class Client(Session):
         its path starts in the current folder. With `remake`, kept results are made again if they were made with other
         versions of packages or programs. With `trace`, commands run under `strace`, as with that option of steps.
         `only={"sample": "S41"}`, `until="align"` and `again="call"` ask for a part, as the options of the command do.
+        `priority` is added to that of each task, so a run with a larger number gets slots first.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.

@@ -1,1 +1,1 @@
-"""All decisions of a node, without any I/O: state machines that receive messages and the time, and return effects."""
+"""Membership, runs and scheduling without I/O: state machines that get messages and the time, and return effects."""

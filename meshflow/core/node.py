@@ -206,6 +206,11 @@ class Node:
         return self._worker.is_draining
 
     @property
+    def owner(self) -> Owner:
+        """The runs that this node manages, for checks."""
+        return self._runs
+
+    @property
     def status(self) -> NodeStatus:
         """The state of this node at the last flush."""
         return self.status_at(self._started_at)
@@ -236,6 +241,8 @@ class Node:
             refused=tuple(member for member, at in self._refused.values() if now < at + _REFUSED_S),
             builds=self.builds,
             hindrances=self._standing.hindrances(now),
+            waiting_for_permanent=self._runs.dispatcher.waiting_for_permanent,
+            waits=self._runs.waits,
         )
 
     # --- input ---
@@ -273,7 +280,7 @@ class Node:
                 if is_caller:
                     self._callers.add(sender, now)
                 if is_caller or self._is_member(sender):
-                    self._worker.offered(sender, sum(queues.values()))
+                    self._worker.offered(sender, sum(queues.values()), None if is_caller else message.priority)
             case ReportsAck(calls=calls) if calls is not None:
                 self._callers.reported(sender, calls, now)
             case ReportsAck(run=run, upto=upto):

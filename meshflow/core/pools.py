@@ -131,7 +131,7 @@ def demand_of(statuses: Sequence[NodeStatus]) -> Demand:
         for queue, needs, count in () if status.is_behind else status.demand:
             demand[queue, needs] += count
     for calls in dict.fromkeys(calls for status in statuses for calls in status.calls):
-        demand[calls.queue, calls.needs] += 0 if calls.is_local else calls.waiting_count
+        demand[calls.queue, calls.needs] += 0 if calls.needs_permanent_node else calls.waiting_count
     return demand
 
 

@@ -15,15 +15,17 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from meshflow.core.run.counts import state_of
 from meshflow.core.run.needs import memory_option
+from meshflow.core.task_waits import UNKNOWN_WAIT, TaskWaits, Wait
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
-from meshflow.protocol.outcomes import Outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking, size_text
 from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.waits import Mismatch, TaskState, Waits
 
 CODES = {
     "scheduled_later": "The run starts at a later time.",
@@ -61,6 +63,12 @@ _OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached
 _OF_NEEDS = ("no_node_with_resource", "resource_busy", "waiting_for_pool", "pool_paused")
 
 _MAX_NAMED = 3
+
+_MISMATCHES: dict[int, str] = {
+    Mismatch.UNHEALTHY: "is unhealthy",
+    Mismatch.PACKAGES: "cannot load its code",
+    Mismatch.AVOIDED: "has failed such tasks",
+}
 
 NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
 
@@ -142,7 +150,7 @@ def failure_lines(traceback: str, last_output: Sequence[str]) -> list[str]:
 class Stopping(NamedTuple):
     """Why a run starts no more tasks, and since when; None: its owner does not know it yet."""
 
-    reason: str
+    outcome: Outcome
     since: float | None
 
 
@@ -189,8 +197,8 @@ class Node(NamedTuple):
     running: tuple[str, ...]
     """The names of the tasks that it runs."""
     is_draining: bool = False
-    held: tuple[RunId, ...] = ()
-    """The runs whose tasks it does not send to any slot now, because too many log entries wait for the store."""
+    is_behind: bool = False
+    """Whether it sends no tasks of its runs to any slot now, because too many log entries wait for the store."""
     resources: str = ""
     bookings: tuple[Booking, ...] = ()
     is_guest: bool = False
@@ -198,6 +206,10 @@ class Node(NamedTuple):
     """Those whose jobs it submits."""
     builds: tuple[tuple[str, str], ...] = ()
     """The names of the tasks that wait for their environment, each with the name of this."""
+    owned: Mapping[RunId, Waits | None] = {}
+    """The runs that it manages, each with its report if there is one."""
+    reports_waits: bool = True
+    """False: it is of version 0.3.0."""
 
     @property
     def busy_slots(self) -> int:
@@ -246,18 +258,57 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
     return Reason("starting", subject, "is about to start", since)
 
 
-def of_waiting(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
-    """Why a task waits that is ready."""
+def waits_of(dag: "DagRun", nodes: Sequence[Node]) -> TaskWaits:
+    """What the owner of a dag run says about its tasks."""
+    owner = next((node for node in nodes if dag.run in node.owned), None)
+    if owner is None:
+        return TaskWaits()
+    usual = Wait(TaskState.QUEUED if owner.reports_waits else None, owner.name, owner.is_behind)
+    return TaskWaits(usual, owner.owned[dag.run], len(dag.tasks))
+
+
+def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNKNOWN_WAIT) -> Reason:
+    """Why a task waits that is ready. The times of BACKOFF and PAUSED are in the store: see `of_task` and `within`."""
+    match wait.state:
+        case TaskState.LIMITED if task.limit:
+            return _of_limit(task, subject)
+        case TaskState.TAKEOVER:
+            text = f"waits until node {wait.owner}, which has taken over its run, knows which tasks are running"
+            return Reason("starting", subject, text, task.queued_at)
+        case TaskState.UNLOGGED:
+            text = f"waits until node {wait.owner} has written the log of its run to the store"
+            return Reason("starting", subject, text, task.queued_at)
+    passed_over = [name for name, _, _ in wait.passed_over]
+    reason = _of_nodes(task, subject, nodes)
+    if reason.code != "starting":
+        return reason
+    if wait.is_behind:
+        text = f"waits: limit reached: node {wait.owner} starts no task until the store has saved more of its logs"
+        return replace(reason, code="limit_reached", text=text)
+    if passed_over and _of_nodes(task, subject, [each for each in nodes if each.name not in passed_over]) != reason:
+        return replace(reason, code="slots_busy", text=_waits_for_better_node(task, wait))
+    return _of_limit(task, subject) if wait.state is None and task.limit else reason
+
+
+def _of_limit(task: Task, subject: str) -> Reason:
+    return Reason("limit_reached", subject, f"waits for its limit of {limit_of(task.limit).describe()}", task.queued_at)
+
+
+def _waits_for_better_node(task: Task, wait: Wait) -> str:
+    causes = []
+    for name, mismatch, differences in wait.passed_over:
+        if mismatch == Mismatch.AVOIDED and name == task.node and task.outcome.summary:
+            return f"waits for a slot on another host, after its attempt on {name}: {task.outcome.summary}"
+        if mismatch == Mismatch.PACKAGES and differences:
+            causes.append(f"node {name} has {differences}")
+        else:
+            causes.append(f"node {name} {_MISMATCHES.get(mismatch, 'does not fit')}")
+    return f"waits for a slot on a node that fits it: {format_names(causes)}"
+
+
+def _of_nodes(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
+    """Why a queued task has no slot on one of these nodes."""
     reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
-    if task.limit and reason.code == "starting":
-        return replace(reason, code="limit_reached", text=f"waits for its limit of {limit_of(task.limit).describe()}")
-    others = (
-        [node for node in nodes if node.name != task.node and task.queue in node.queues] if task.outcome.text else ()
-    )
-    if reason.code == "starting" and any(node.busy_slots >= node.slots for node in others):
-        summary = task.outcome.text.partition("\n")[0]
-        text = f"waits for a slot on another host, after its attempt on {task.node}: {summary}"
-        return Reason("slots_busy", subject, text, task.queued_at)
     if not task.at_most_once or DURATION in amounts_of(task.needs):
         return reason
     permanent = [node._replace(pools=()) for node in nodes if not node.is_guest]
@@ -314,20 +365,6 @@ def of_raises(tasks: Sequence[Task]) -> list[Reason]:
     return found
 
 
-def within_limits(dag: "DagRun", reason: Reason, nodes: Sequence[Node]) -> Reason:
-    """The reason of a task, if the owner of its dag run is considered too: it may leave free slots unused."""
-    owner = next((node for node in nodes if dag.run in node.held), None)
-    if owner is None and not (dag.misfits and any(node.busy_slots >= node.slots > 0 for node in nodes)):
-        return reason
-    if reason.code != "starting":
-        return replace(reason, because=tuple(within_limits(dag, each, nodes) for each in reason.because))
-    if owner is None:
-        misfits = "; ".join(dict.fromkeys(each.partition("; ")[0] for each in dag.misfits[:_MAX_NAMED]))
-        return replace(reason, code="slots_busy", text=f"waits for a slot on a node that fits it: {misfits}")
-    text = f"waits: limit reached: node {owner.name} starts no task until the store has saved more of its logs"
-    return replace(reason, code="limit_reached", text=text)
-
-
 def of_schedule(entry: Entry[Recurring], last: RunRecord | None, due_at: float, now: float) -> Reason:
     """Why a schedule starts no run now. `due_at` is its first time that has no run yet, and may be infinite."""
     subject = f"schedule of {entry.name!r}"
@@ -343,18 +380,18 @@ def of_schedule(entry: Entry[Recurring], last: RunRecord | None, due_at: float, 
     return Reason("limit_reached", subject, text, due_at, fix=f"meshflow cancel {last.run}")
 
 
-def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
+def of_task(task: Task, nodes: Sequence[Node], subject: str = "", wait: Wait = UNKNOWN_WAIT) -> Reason:
     """Why a task that does not wait for other tasks is in its state. `subject` is the name for the message, if the task
     represents several."""
     subject = subject or subject_of(task)
-    summary, _, traceback = task.outcome.text.partition("\n")
+    summary, traceback = task.outcome.summary, task.outcome.details
     match task.state:
         case State.QUEUED if task.next_at is not None:
             after = f" after: {summary}" if summary else ""
             text = f"waits for its next attempt at {_format_time(task.next_at, task.ended_at)}{after}"
             return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
-            return of_waiting(task, subject, nodes)
+            return of_waiting(task, subject, nodes, wait)
         case State.RUNNING if environment := build_of(task, nodes):
             text = f"waits while {task.node} makes the environment {environment!r}; its output is in the log"
             return Reason("running", subject, text, task.started_at)
@@ -370,7 +407,8 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
             on = f" on {task.node}" if task.node else ""
             return Reason("failed", subject, f"failed{on}: {summary}", task.ended_at, traceback=traceback)
         case _:
-            code = "upstream_failed" if task.started_at is None and "failed" in summary else "ended_early"
+            is_after_failure = task.outcome.cause in (Cause.UPSTREAM_FAILED, Cause.RUN_STOPPED) and task.outcome.task
+            code = "upstream_failed" if task.started_at is None and is_after_failure else "ended_early"
             return Reason(code, subject, _ended(task.state, summary), task.ended_at)
 
 
@@ -412,10 +450,10 @@ class Dag:
             parents.setdefault(edge.child, []).extend(self._tasks[edge.parent].instances or (edge.parent,))
         return parents
 
-    def why(self, index: int, nodes: Sequence[Node], dag: str = "") -> Reason:
+    def why(self, index: int, nodes: Sequence[Node], dag: str = "", waits: TaskWaits | None = None) -> Reason:
         """Why a task is in its state. If it waits for other tasks, the reasons include those of the first tasks in the
         chain, which wait for something else. `dag` is as in `subject_of`."""
-        task = self._tasks[index]
+        task, waits = self._tasks[index], waits or TaskWaits()
         subject = subject_of(task, dag)
         if task.instances and (reason := self._of_instances(task.instances, subject, nodes)):
             return reason
@@ -425,9 +463,10 @@ class Dag:
             self._known_blockers[before] = sorted(self._blockers(before))
         blockers = self._known_blockers[before]
         if not blockers:
-            return of_task(task, nodes, subject)
+            return of_task(task, nodes, subject, waits.get(index, task.queue))
         names = format_names([repr(self._tasks[each].name) for each in blockers[:_MAX_NAMED]], len(blockers))
-        because = tuple(of_task(self._tasks[each], nodes) for each in blockers[:_MAX_NAMED])
+        first = [(place, self._tasks[place]) for place in blockers[:_MAX_NAMED]]
+        because = tuple(of_task(each, nodes, wait=waits.get(place, each.queue)) for place, each in first)
         since = min((each.since for each in because if each.since is not None), default=None)
         text = f"waits for {'task' if len(blockers) == 1 else 'tasks'} {names}"
         return Reason("upstream_pending", subject, text, since, because=because)
@@ -466,33 +505,35 @@ class Dag:
 
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
-    groups: dict[tuple[bool, str], list[Task]] = {}
-    codes: dict[tuple[str, str, bool], str] = {}
+    return _of_groups([(tasks, TaskWaits())], nodes)
+
+
+def _of_groups(dags: Sequence[tuple[Sequence[Task], TaskWaits]], nodes: Sequence[Node]) -> list[Reason]:
+    groups: dict[object, tuple[list[Task], Wait]] = {}
+    keys: dict[object, object] = {}
     delayed = []
     queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
-    for task in tasks:
-        if task.instances:
-            continue
-        if task.state is queued and task.next_at is not None:
-            delayed.append(task)
-        elif task.state is queued or task.state is running:
-            key = (True, task.node + build_of(task, building)) if task.state is running else (False, task.queue)
-            if (task.needs or task.at_most_once) and task.state is queued:
-                own = task.queue, task.needs, task.at_most_once
-                key = False, codes.get(own) or codes.setdefault(own, _group_of(task, nodes))
-            if task.limit and task.state is queued:
-                key = False, f"{key[1]}\n{task.limit}"
-            groups.setdefault(key, []).append(task)
-    found = [of_task(group[0], nodes, _group_subject(group)) for group in groups.values()]
+    for tasks, waits in dags:
+        for index, task in enumerate(tasks):
+            if task.instances:
+                continue
+            if task.state is running:
+                groups.setdefault((task.node, build_of(task, building)), ([], UNKNOWN_WAIT))[0].append(task)
+            elif task.state is queued and task.next_at is not None:
+                delayed.append(task)
+            elif task.state is queued:
+                wait = waits.get(index, task.queue)
+                if (own := (task.queue, task.needs, task.at_most_once, task.limit, wait)) not in keys:
+                    keys[own] = _group_of(task, nodes, wait)
+                groups.setdefault(keys[own], ([], wait))[0].append(task)
+    found = [of_task(group[0], nodes, _group_subject(group), wait) for group, wait in groups.values()]
     return found + _of_delayed(delayed)
 
 
-def _group_of(task: Task, nodes: Sequence[Node]) -> str:
-    """Each instance of a map may need other amounts. Those that need the same things share a reason."""
-    reason = of_waiting(task, "", nodes)
-    if not task.needs and not reason.text.endswith(NO_GUESTS):
-        return task.queue
-    return f"{task.queue}\n{[*amounts_of(task.needs)]}\n{reason.code}"
+def _group_of(task: Task, nodes: Sequence[Node], wait: Wait) -> object:
+    """Tasks with the same sentence share a reason. So do the instances of a map that only need other amounts."""
+    reason = of_waiting(task, "", nodes, wait)
+    return task.queue, reason.code, (task.limit, *amounts_of(task.needs)) if task.needs else reason.text
 
 
 def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:
@@ -526,7 +567,6 @@ class DagRun(Protocol):
     outcome: Outcome
     created_at: float
     stopping: Stopping | None
-    misfits: list[str]
 
     @property
     def tasks(self) -> Sequence[Task]:
@@ -570,11 +610,11 @@ def _paused(run: Run, subject: str, text: str, because: tuple[Reason, ...] = ())
     return Reason("paused_run", subject, text, run.paused_at, fix=f"meshflow resume {run.run}", because=because)
 
 
-def failed_tasks(tasks: Sequence[T], reason: str = "") -> list[T]:
-    """The tasks that the reason of an ended run names as its causes. The one with which `reason` begins comes first."""
+def failed_tasks(tasks: Sequence[T], first: str = "") -> list[T]:
+    """The tasks that the reason of an ended run names as its causes. The task with the name `first` leads."""
     states = (State.FAILED, State.LOST, State.ABORTED)
     failed = [task for task in tasks if task.state in states and not task.instances]
-    return sorted(failed, key=lambda task: not reason.startswith(f"task {task.name!r} "))[:_MAX_NAMED]
+    return sorted(failed, key=lambda task: task.name != first)[:_MAX_NAMED]
 
 
 def all_started(tasks: Sequence[Task]) -> bool:
@@ -586,7 +626,7 @@ def all_started(tasks: Sequence[Task]) -> bool:
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
     """The same for a whole run, each with the name of its dag run. The dag run that has failed first comes first: the
     one that waits for it only fails because of it."""
-    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.outcome.text))]
+    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.outcome.task))]
     found.sort(key=lambda each: min(task.ended_at or 0.0 for task in each[1]))
     return [(name, task) for name, tasks in found for task in tasks][:_MAX_NAMED]
 
@@ -594,7 +634,7 @@ def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
     """The reason for the state of a workflow run; while it is running, also the reasons why its dag runs and tasks
     wait. `store_error` is the reason why the store does not answer."""
-    subject, summary = f"run of {run.name!r}", run.outcome.text.partition("\n")[0]
+    subject, summary = f"run of {run.name!r}", run.outcome.summary
     if run.state is State.COMPLETED:
         return Reason("completed", subject, "has completed", run.ended_at)
     if run.state.is_final:
@@ -625,15 +665,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
 
 
 def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
-    held = {each: None for node in nodes for each in node.held}
-    held |= {dag.run: None for dag in run.dags.values() if dag.misfits}
-    if not held:
-        return of_tasks(run.tasks, nodes)
-    found = of_tasks([task for dag in run.dags.values() if dag.run not in held for task in dag.tasks], nodes)
-    for dag in run.dags.values():
-        if dag.run in held:
-            found += [within_limits(dag, each, nodes) for each in of_tasks(dag.tasks, nodes)]
-    return found
+    return _of_groups([(dag.tasks, waits_of(dag, nodes)) for dag in run.dags.values()], nodes)
 
 
 def _as_owners(nodes: Sequence[Node]) -> list[Node]:
@@ -650,7 +682,7 @@ def _of_dags(run: Run, nodes: Sequence[Node]) -> Iterator[Reason]:
 
 
 def _stopping(run: Run, subject: str, stopping: Stopping) -> Reason:
-    summary = stopping.reason.partition("\n")[0]
+    summary = stopping.outcome.summary
     text = "is stopping, and ends when its running tasks have ended" + (f": {summary}" if summary else "")
     return Reason("stopping", subject, text, stopping.since, fix=f"meshflow cancel {run.run}")
 

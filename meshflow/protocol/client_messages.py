@@ -9,6 +9,7 @@ from meshflow.protocol.records import Batch
 from meshflow.protocol.replicas import Replica
 from meshflow.protocol.requests import Answer, Request, WriteOutput
 from meshflow.protocol.structs import Struct, field, untag
+from meshflow.protocol.waits import Waits
 
 
 class StoreAsk(Struct, tag=19):
@@ -95,8 +96,8 @@ class OpenCalls(Struct, tag=78):
     """The number of calls at nodes. Not all of them have begun."""
     waiting_count: int
     needs: str = ""
-    is_local: bool = False
-    """Whether only nodes on the client's host can run them."""
+    needs_permanent_node: bool = False
+    """Whether no node with a lifetime may run them, so that pools ignore them."""
 
 
 class Hindrance(NamedTuple):
@@ -142,12 +143,16 @@ class NodeStatus(Struct, tag=24):
     replica_problem: str = ""
     """Why its host can keep no replica, or why the one that it has is of no use."""
     demand: tuple[tuple[str, str, int], ...] = ()
-    """The jobs of `waiting` as queue, needs and number; empty unless this was asked for."""
+    """The jobs of `waiting` that a pool could run, as queue, needs and number; empty unless this was asked for."""
     refused: tuple[Member, ...] = ()
     """The outdated nodes that have lately tried to join."""
     builds: tuple[tuple[Attempt, str], ...] = ()
     """Those of `running` that wait for their environment, each with the name of this."""
     hindrances: tuple[Hindrance, ...] = ()
+    waiting_for_permanent: dict[str, int] = field(default_factory=dict)
+    """The part of `waiting` that no node with a lifetime may run."""
+    waits: tuple[Waits, ...] | None = None
+    """Why the tasks of its dag runs wait. None: the node is of version 0.3.0."""
 
 
 class Drain(Struct, tag=25):

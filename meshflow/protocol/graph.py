@@ -253,6 +253,8 @@ class DagSpec(Struct, tag=82):
     """The fingerprints of its commands, by those that they had while the whole context counted for them."""
     call_inputs: dict[str, bytes] | None = None
     """Of `map_durable`: the arguments of its calls, as `RowInputs`."""
+    priority: int = 0
+    """The priority of its run, which is added to that of each task."""
 
     @property
     def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:
@@ -347,6 +349,8 @@ class WorkflowSpec(Struct, tag=83):
     """None: the run is of an earlier version."""
     environment: str = ""
     """The one that was named for the whole run (`packing/environments.py`), which a retry keeps."""
+    priority: int = 0
+    """That of the run, which its retries and flows keep. Owners read `DagSpec.priority`."""
 
 
 @reads_older_fields()

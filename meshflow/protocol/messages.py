@@ -125,6 +125,8 @@ class Offer(Struct, tag=7):
     queues: dict[str, int]
     is_caller: bool = False
     """Whether the sender is a client that offers its calls. Offers of other strangers are ignored."""
+    priority: int = 0
+    """The highest priority of these jobs."""
 
 
 class Demand(Struct, tag=8):
@@ -176,6 +178,8 @@ class Work(Struct, tag=9):
     """`{digest: pickled code}` that the jobs need and that this owner has not sent to this node before."""
     backlog: int
     """The number of further jobs that wait here, for each node that could serve them, rounded up."""
+    priority: int = 0
+    """The highest priority of these further jobs."""
 
     def __post_init__(self) -> None:
         read_jobs(self)

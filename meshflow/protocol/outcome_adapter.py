@@ -293,7 +293,7 @@ def _infer_failure(text: str) -> tuple[Cause, ErrorInfo | None]:
     exception = None if cause is Cause.KILLED else re.match(_EXCEPTION, lines[0])
     folder = re.search(r"\(relative paths start at (.*?)\)", lines[0])
     error = ErrorInfo(type_name=exception[1] if exception else "", folder=folder[1] if folder else "")
-    if refusal := next((line for line in lines if re.search(_REFUSAL, line)), ""):
+    if refusal := next((line for line in reversed(lines) if re.search(_REFUSAL, line)), ""):
         return cause, replace(error, kind=ErrorKind.HOST, line=refusal.strip()[:MAX_LINE_CHARS])
     if cause in (Cause.COMMAND_FAILED, Cause.CRASHED):
         return cause, replace(error, kind=ErrorKind.PROGRAM)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status, upgrade_steps, with_fallback_queues
+from meshflow.protocol.older_status import with_plain_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
 from meshflow.protocol.structs import Struct, replace
@@ -30,7 +31,7 @@ class NodeReport(Struct):
     @classmethod
     def of(cls, member: Member, status: NodeStatus | None) -> "NodeReport":
         """The report of a node about itself takes precedence over the reports of other nodes."""
-        return cls(member if status is None else status.member, status)
+        return cls(member, None) if status is None else cls(status.member, with_plain_queues(status))
 
     @property
     def busy_slots(self) -> int:
@@ -106,7 +107,7 @@ def find_problems(
     reason why the store does not answer."""
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
     return [
-        *_unserved_queues(living, waiting_by_queue(reports, open_jobs), waiting_by_queue((), open_jobs)),
+        *_unserved_queues(reports, living, open_jobs),
         *(_several_stores(living) or _lost_store(reports, living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
@@ -162,23 +163,32 @@ def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecor
     return {queue: count for queue, count in sorted(waiting.items()) if count}
 
 
-def _unserved_queues(living: Sequence[Member], waiting: dict[str, int], runs: dict[str, int]) -> list[Problem]:
-    from meshflow.core.dispatch.dispatch import permanent, plain_queue  # Every client imports this module.
+def without_permanent_node(reports: Sequence[NodeReport], living: Sequence[Member]) -> dict[str, int]:
+    """By queue, the number of waiting jobs that need a node without a lifetime, if there is no such node."""
+    statuses, waiting = [report.status for report in reports if report.status], Counter[str]()
+    for status in statuses:
+        waiting.update(status.waiting_for_permanent)
+    for calls in dict.fromkeys(calls for status in statuses for calls in status.calls if calls.needs_permanent_node):
+        waiting[calls.queue] += calls.waiting_count
+    served = {queue for member in living if not (member.is_guest or member.is_draining) for queue in member.queues}
+    return {queue: count for queue, count in waiting.items() if count and queue not in served}
 
+
+def _unserved_queues(
+    reports: Sequence[NodeReport], living: Sequence[Member], open_jobs: Sequence[RunRecord]
+) -> list[Problem]:
     able = [member for member in living if not member.is_draining]
     served = {queue for member in with_fallback_queues(able) for queue in member.queues}
     served |= {queue for member in able for pool in member.pools for queue in pool.queues}  # Or they have a problem.
-    served |= {permanent(queue) for member in able if not member.is_guest for queue in member.queues}
-    return [
-        Problem(
-            "no_node_for_queue",
-            f"{count} {kind}{' waits' if count == 1 else 's wait'} on queue {queue!r}, which no node serves",
-            node_command(plain_queue(queue)),
-        )
-        for queue, count in waiting.items()
-        if queue not in served
-        for kind in ["run" if runs.get(queue) == count else "task"]
-    ]
+    runs, permanent = waiting_by_queue((), open_jobs), without_permanent_node(reports, living)
+    problems = []
+    for queue, total in waiting_by_queue(reports, open_jobs).items():
+        count, node = (permanent.get(queue, 0), "node without a lifetime") if queue in served else (total, "node")
+        if count:
+            jobs = f"{count} {'run' if runs.get(queue) == total else 'task'}{' waits' if count == 1 else 's wait'}"
+            text = f"{jobs} on queue {queue!r}, which no {node} serves"
+            problems.append(Problem("no_node_for_queue", text, node_command(queue)))
+    return problems
 
 
 def _several_stores(living: Sequence[Member]) -> list[Problem]:

@@ -189,7 +189,7 @@ class RunView:
         self.workflow, self.retry_of, self.reused = record.workflow, record.retry_of, record.reused
         self._keep_going = record.keep_going
         if record.stop is not Stop.NONE and self.stopping is None:
-            self.stopping = Stopping(record.stop_reason, None)
+            self.stopping = Stopping(Outcome(Cause.STOP_REQUESTED, record.stop_reason), None)
         if not is_new:
             return []
         reason = "" if self.retry_of is None else f"a retry of {self.retry_of}; tasks reused: {self.reused}"
@@ -300,7 +300,7 @@ class RunView:
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
             case StopAsked(stop=stop):
-                self.stopping = self.stopping if stop is Stop.NONE else Stopping(sanitize(read_outcome(entry)).text, at)
+                self.stopping = self.stopping if stop is Stop.NONE else Stopping(sanitize(read_outcome(entry)), at)
                 return []
             case _:
                 return []
@@ -347,7 +347,7 @@ class RunView:
             case ChangeKind.FAILED:
                 if dag.stopping is None and _stops_dag(dag, change.number):
                     outcome = caused_by_task(task.name, task.label, task.state, task.outcome)
-                    dag.stopping = Stopping(outcome.text, task.ended_at)
+                    dag.stopping = Stopping(outcome, task.ended_at)
                 event = self._end_event(dag, change, at)
                 self.failed_attempts += [] if task.is_reused else [event]
                 return [event]

@@ -32,7 +32,6 @@ from meshflow.client.documents import (
 )
 from meshflow.client.pools import pools_of
 from meshflow.client.run_search import RunSearch, all_runs
-from meshflow.core.dispatch.dispatch import plain_queue
 from meshflow.core.reasons import failures
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
@@ -150,9 +149,7 @@ def _add_labels(context: QueryContext, running: Sequence[Document]) -> None:
 def queues(context: QueryContext, request: QueryRequest) -> Document:
     """The queues, each with its nodes and the runs that wait for it."""
     jobs, _ = _open_jobs(context, reports := context.client.nodes())
-    waiting, nodes = Counter[str](), nodes_of(reports)
-    for queue, count in waiting_by_queue(reports, jobs).items():
-        waiting[plain_queue(queue)] += count
+    waiting, nodes = Counter(waiting_by_queue(reports, jobs)), nodes_of(reports)
     pools = [pool for node in nodes for pool in node.pools]
     served = [*(q for node in nodes for q in node.queues), *(q for pool in pools for q in pool.queues)]
     found: dict[str, list[Document]] = {name: [] for name in (*waiting, *served)}

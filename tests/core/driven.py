@@ -71,10 +71,11 @@ class DrivenDag:
         record: RunRecord | None = None,
         epoch: int = 1,
         initial: Value | None = None,
+        fold: DagRun | None = None,
         **settings: Any,
     ) -> None:
         self.asks = PendingAsks()
-        self.fold = DagRun(spec)
+        self.fold = fold or DagRun(spec)
         for entry in log:
             self.fold.apply(entry)
         self.log = RunLog(RUN, ME, epoch, 1, self.asks)
@@ -101,7 +102,7 @@ class DrivenDag:
         return write(
             lambda: self.owner.flush(now, WALL),
             self.log,
-            lambda batch, effects: self.owner.logged(batch, effects, now),
+            lambda batch, effects: self.owner.logged(effects, now),
         )
 
     def queued(self) -> list[int]:

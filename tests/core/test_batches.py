@@ -1,5 +1,6 @@
 """Jobs leave in batches of a bounded size, with the code that their node lacks."""
 
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.owner import dispatch_jobs
@@ -49,8 +50,7 @@ def test_large_jobs_go_in_several_messages() -> None:
     spec = dag(" ".join(["a", *names]), edges)
     handing = Handing(spec)
     handing.queued()
-    handing.fold.apply(ended(0, value=Value(bytes(3 * 1024 * 1024))))
-    handing.owner._push(range(1, 6))
+    handing.owner.scheduler.record(ended(0, value=Value(bytes(3 * 1024 * 1024))))
     handing.dispatcher.set_members([])
     handing.dispatcher.set_members([member(ANN)])
     assert [tasks for tasks, _, _ in works(handing.hand())] == [["t0", "t1"], ["t2", "t3"], ["t4"]]
@@ -59,8 +59,8 @@ def test_large_jobs_go_in_several_messages() -> None:
 def test_oversized_job_is_sent_in_its_own_message() -> None:
     handing = Handing(dag("a b c", "a>b"))
     handing.queued()
-    handing.fold.apply(ended(0, value=Value(bytes(20 * 1024 * 1024))))
-    handing.owner._push((2, 1))
+    handing.owner.scheduler.requeue([2])
+    handing.owner.scheduler.record(ended(0, value=Value(bytes(20 * 1024 * 1024))))
     handing.dispatcher.set_members([])
     handing.dispatcher.set_members([member(ANN)])
     assert [tasks for tasks, _, _ in works(handing.hand())] == [["c"], ["b"]]
@@ -68,11 +68,10 @@ def test_oversized_job_is_sent_in_its_own_message() -> None:
 
 def test_obsolete_job_costs_no_credit() -> None:
     handing = Handing(dag("a b"))
-    handing.fold.apply(ended(0))
-    handing.dispatcher.push_tasks(RunId("gone/d:1"), [0], "task", 9)
+    handing.owner.scheduler.record(ended(0))
     assert works(handing.hand(granted=3)) == [(["b"], ["code of b"], 0)]
-    handing.dispatcher.push_tasks(RUN, [1], "task", 0)
-    handing.dispatcher.push_tasks(RunId("gone/d:1"), [1], "task", 0)
+    handing.dispatcher.push_tasks(RUN, [1], Constraints("task"), 0)
+    handing.dispatcher.push_tasks(RunId("gone/d:1"), [1], Constraints("task"), 0)
     assert handing.dispatcher.assign(0.0)[0].jobs == (Waiting(RUN, 1), Waiting(RunId("gone/d:1"), 1))
 
 

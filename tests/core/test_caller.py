@@ -1,15 +1,19 @@
 """A client's end of calling: what it hands to nodes, and what it makes of what they say."""
 
+from unittest.mock import ANY
+
 import pytest
 
 from meshflow.core.caller.call_batches import Call, Function, Repeats
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.caller.outcomes import CallResults
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, OpenCalls
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Returned, Work
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.structs import replace
@@ -125,7 +129,7 @@ def test_queues_without_serving_node_are_reported() -> None:
     calling = Calling(ANN)
     calling.add(b"1", b"2", function=GPU)
     calling.add(b"3")
-    assert calling.caller.unserved == {"gpu": 2}
+    assert calling.caller.unserved == {Constraints("gpu"): 2}
     calling.caller.set_members([member(ANN, queues=("gpu", "task")), member(BOB, queues=("gpu",), is_draining=True)])
     assert calling.caller.unserved == {}
 
@@ -136,7 +140,7 @@ def test_draining_node_gets_no_calls() -> None:
     calling.caller.set_members([member(ANN, is_draining=True)])
     calling.add(b"1")
     assert calling.pop(ANN) == []
-    assert calling.caller.unserved == {"task": 1}
+    assert calling.caller.unserved == {Constraints("task"): 1}
 
 
 # --- what comes of them ---
@@ -199,7 +203,7 @@ def test_call_output_is_forwarded() -> None:
 def test_a_call_whose_process_dies_fails(reason: str, told: str) -> None:
     calling, (call,), attempt = out(b"7")
     calling.report(ANN, failed(attempt, reason, State.CANCELLED))
-    assert calling.pop_ended() == [CallResults((call,), reason=told, node=ANN)]
+    assert calling.pop_ended() == [CallResults((call,), reason=told, node=ANN, outcome=ANY)]
 
 
 def test_calls_of_batch_whose_process_died_are_retried_individually() -> None:
@@ -275,19 +279,19 @@ def test_a_failed_call_waits_for_its_delay_and_goes_to_another_host() -> None:
     (job,) = calling.jobs(ANN)
     calling.report(ANN, failed(job.attempt))
     (ended,) = calling.pop_ended()
-    assert calling.caller.retry(ended.node, call, 0.0)
+    assert calling.caller.retry(ended.node, call, ended.outcome, 0.0)
     assert (calling.caller.deadline(), calling.caller.open_calls()) == (0.01, [call])
     calling.grant(BOB, 1)
     assert calling.jobs(BOB) == []
     calling.flush(0.01)
     assert (calling.jobs(ANN), len(calling.jobs(BOB))) == ([], 1)
-    assert not calling.caller.retry(BOB, call, 1.0)
+    assert not calling.caller.retry(BOB, call, Outcome(Cause.RAISED), 1.0)
 
 
 def test_a_call_can_be_cancelled_during_its_delay() -> None:
     calling, (call,), attempt = out(b"1", replace(SQUARE, repeats=Repeats(1, 60)))
     calling.report(ANN, failed(attempt))
-    assert calling.caller.retry(ANN, call, 0.0)
+    assert calling.caller.retry(ANN, call, Outcome(Cause.RAISED), 0.0)
     calling.caller.cancel([call])
     calling.flush()
     assert calling.caller.is_idle

@@ -4,7 +4,7 @@ import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.outcomes import CallResults, HeldValue
-from meshflow.core.dispatch.dispatch import permanent
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
@@ -50,8 +50,8 @@ def test_at_most_once_call_waits_for_a_permanent_node(is_guest_first: bool) -> N
     messages = calling.pop(BOB)
     assert [job.calls for each in messages if isinstance(each, Work) for job in each.jobs] == [(b"plain",)]
     (reported,) = [each.calls for each in messages if isinstance(each, ReportsAck)]
-    assert {each.function: each.queue for each in reported} == {"once": permanent("task"), "square": "task"}
-    assert calling.caller.unserved == {permanent("task"): 1}
+    assert {each.function: each.needs_permanent_node for each in reported} == {"once": True, "square": False}
+    assert calling.caller.unserved == {Constraints("task", needs_permanent_node=True): 1}
 
     calling.caller.set_members([GUEST, member(ANN)])
     calling.grant(ANN, 100, now=1.0)
@@ -86,7 +86,10 @@ def test_call_out_of_memory_waits_for_a_job_of_a_larger_pool(pool: PoolOffer, wa
     calling, _, attempt = out(b"7")
     calling.caller.set_members([member(ANN, resources=f"cpus=2 memory={1 << 30}", pools=(pool,))])
     calling.report(ANN, replace(failed(attempt), is_out_of_memory=True, usage=Usage(cpu_s=0.1, peak_bytes=1 << 30)))
-    assert (calling.caller.wanted, len(calling.pop_ended())) == (wanted, not wanted)
+    assert ([(each.queue, each.needs) for each in calling.caller.wanted], len(calling.pop_ended())) == (
+        wanted,
+        not wanted,
+    )
 
 
 def test_call_fails_only_with_the_tenth_guest_that_ends() -> None:

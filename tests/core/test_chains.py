@@ -117,7 +117,9 @@ def test_chained_task_resent_before_log_write_is_not_cancelled_as_stale() -> Non
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.report(Returned(attempt(1)), Returned(attempt(2)), finished(attempt(0)))
-    driven.owner.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.0)  # Their reports are not acknowledged.
+    driven.owner.liveness.on_holding(
+        ANN, [attempt(0), attempt(1), attempt(2)], 0.0
+    )  # Their reports are not acknowledged.
     assert driven.queued() == [1]
     driven.owner.make_jobs([1], ANN, 0.0)
     cancels = [each.message for each in driven.write().released if isinstance(each.message, Cancel)]
@@ -128,7 +130,7 @@ def test_node_death_counts_as_loss_only_for_first_task_of_chain() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     assert reported(driven) == [("lost", 0)]
     assert driven.fold.losses == {0: 1}
     assert driven.queued() == [0]
@@ -137,8 +139,8 @@ def test_node_death_counts_as_loss_only_for_first_task_of_chain() -> None:
 def test_whole_chain_goes_on_when_its_node_comes_back() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
-    driven.owner.node_gone(ANN)
-    driven.owner.node_back(ANN, 0.0)
+    driven.owner.liveness.node_gone(ANN)
+    driven.owner.liveness.node_back(ANN, 0.0)
     assert driven.report(done(0, 1, 2)) == []
     assert driven.fold.is_done
 
@@ -146,13 +148,13 @@ def test_whole_chain_goes_on_when_its_node_comes_back() -> None:
 def test_chained_task_of_returning_node_is_stale_if_its_parent_ran_elsewhere() -> None:
     driven = in_a_row(2)
     driven.owner.make_jobs([0], ANN, 0.0)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     driven.owner.make_jobs([0], BOB, 0.0)
     driven.report(finished(attempt(0, 2)), by=BOB)
-    driven.owner.make_jobs(driven.owner.waiting_of([1]), BOB, 0.0)
-    driven.owner.node_gone(BOB)
+    driven.owner.make_jobs(driven.owner.sendable([1]), BOB, 0.0)
+    driven.owner.liveness.node_gone(BOB)
     assert driven.fold.attempts == [2, 1], "the attempt at b has the number of that which ANN has"
-    assert not driven.owner.node_back(ANN, 0.0)
+    assert not driven.owner.liveness.node_back(ANN, 0.0)
     assert not driven.owner.active
 
 

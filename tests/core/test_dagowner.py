@@ -69,7 +69,7 @@ def test_a_job_has_all_that_is_needed_to_run_it_and_its_start_is_logged() -> Non
         attempt=attempt(1), name="b", workflow="w", queue="gpu", payload="code of b", inputs=inputs, timeout_s=5.0
     )
     assert driven.write().entries == [TaskStarted(1, 1, 1, ANN)]
-    assert driven.owner.code("code of b") == b"code of b"
+    assert driven.owner.codes["code of b"] == b"code of b"
 
 
 def test_at_most_once_job_is_sent_only_after_its_start_is_logged() -> None:
@@ -81,24 +81,16 @@ def test_at_most_once_job_is_sent_only_after_its_start_is_logged() -> None:
     assert written.released == [Send(ANN, Work((job,), {"code of a": b"code of a"}, 0))]
 
 
-def test_owner_is_behind_while_log_backlog_exceeds_limit() -> None:
-    driven = DrivenDag(dag("a b c"), max_backlog=2)
-    is_behind = []
-    for add in (lambda: driven.log.add(Noted("1"), Noted("2")), lambda: driven.log.add(Noted("3")), driven.write):
-        add()
-        is_behind.append(driven.owner.is_behind)
-    assert is_behind == [False, True, False]
-
-
-def test_owner_in_doubt_is_behind_until_a_later_append_has_succeeded() -> None:
+def test_owner_in_doubt_holds_its_tasks_until_a_later_append_has_succeeded() -> None:
     driven = DrivenDag(dag("a b c"))
+    driven.begin()
     driven.log.add(Noted("before"))
     driven.log.flush(0.0)
     driven.owner.doubt()
-    driven.owner.logged(*driven.log.answered([True]), 0.0)
-    assert driven.owner.is_behind
+    driven.owner.logged(driven.log.answered([True])[1], 0.0)
+    assert driven.queued() == []
     driven.write()
-    assert not driven.owner.is_behind
+    assert driven.queued() == [0, 1, 2]
 
 
 def test_only_tasks_without_parents_get_the_data_that_the_run_was_given() -> None:
@@ -119,9 +111,10 @@ def test_tasks_wait_on_their_queues_by_priority() -> None:
 
 def test_task_is_waiting_until_dispatched_or_ended() -> None:
     driven = DrivenDag(dag("a b"), ended(0))
-    assert [driven.owner.is_waiting(0), driven.owner.is_waiting(1)] == [False, True]
+    driven.begin()
+    assert driven.owner.sendable([0, 1]) == [1]
     driven.hand_out(1)
-    assert not driven.owner.is_waiting(1)
+    assert driven.owner.sendable([0, 1]) == []
 
 
 # --- reports ---
@@ -278,7 +271,7 @@ def test_attempts_of_a_node_that_is_gone_are_queued_again() -> None:
     driven.begin()
     driven.hand_out(0)
     driven.hand_out(1, to=BOB)
-    assert driven.owner.node_gone(ANN) == [requeued("a", 1, "its node is gone")]
+    assert driven.owner.liveness.node_gone(ANN) == [requeued("a", 1, "its node is gone")]
     assert driven.write().entries == [lost(0, 1, "its node is gone"), TasksQueued((0,))]
     assert driven.hand_out(0, to=BOB) == [attempt(0, 2)]
 
@@ -287,9 +280,9 @@ def test_attempt_goes_on_if_its_node_comes_back_first_and_this_is_no_loss() -> N
     driven = DrivenDag(dag("a"), max_losses=2)
     driven.hand_out(0)
     for _ in range(3):
-        driven.owner.node_gone(ANN)
+        driven.owner.liveness.node_gone(ANN)
         driven.write()
-        assert driven.owner.node_back(ANN, 0.0)
+        assert driven.owner.liveness.node_back(ANN, 0.0)
         assert driven.write().entries == [
             Noted("node ann's is back, and its attempts go on"),
             TaskStarted(0, 1, 1, ANN),
@@ -302,9 +295,9 @@ def test_attempt_goes_on_if_its_node_comes_back_first_and_this_is_no_loss() -> N
 def test_node_presumed_dead_is_neither_acknowledged_nor_cancelled_while_its_task_waits() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     driven.write()
-    assert driven.report(finished(attempt(0))) + driven.owner.on_holding(ANN, [attempt(0)], 0.0) == []
+    assert driven.report(finished(attempt(0))) + driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.0) == []
     assert driven.write() == ([], [], [])
 
 
@@ -312,21 +305,21 @@ def test_node_presumed_dead_is_neither_acknowledged_nor_cancelled_while_its_task
 def test_attempt_does_not_go_on_if_its_task_was_given_to_another_node(is_other_lost: bool) -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     driven.hand_out(0, to=BOB)
     if is_other_lost:
-        driven.owner.node_gone(BOB)
-    assert not driven.owner.node_back(ANN, 0.0)
+        driven.owner.liveness.node_gone(BOB)
+    assert not driven.owner.liveness.node_back(ANN, 0.0)
     assert driven.report(finished(attempt(0))) == [Emit(ResultDiscarded(*attempt(0), ANN))]
 
 
 def test_attempt_unknown_to_its_node_is_requeued() -> None:
     driven = DrivenDag(dag("a b"), lost_s=2.0)
     driven.hand_out(0, 1, now=0.0)
-    assert driven.owner.on_holding(ANN, [attempt(1)], 2.0) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(1)], 2.0) == []
     why = "its node does not know of it"
     driven.dispatcher.set_members([member(ANN, build=BUILD), member(BOB)])
-    assert driven.owner.on_holding(ANN, [attempt(1)], 2.1) == [
+    assert driven.owner.liveness.on_holding(ANN, [attempt(1)], 2.1) == [
         Send(ANN, Cancel((attempt(0),), are_lost=True)),
         requeued("a", 1, why),
     ]
@@ -338,9 +331,9 @@ def test_attempt_unknown_to_its_node_is_requeued() -> None:
 def test_task_fails_after_max_losses() -> None:
     driven = DrivenDag(dag("a"), max_losses=2)
     driven.hand_out(0)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     driven.hand_out(0)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     reason = "task 'a' failed: attempt 2 on node ann's was lost: its node is gone; this has happened 2 times"
     assert ending(driven.fold) == (State.FAILED, reason)
 
@@ -349,7 +342,7 @@ def test_lost_attempt_of_at_most_once_task_fails_it() -> None:
     driven = DrivenDag(dag("a b", "", task("a", at_most_once=True)))
     driven.hand_out(0)
     driven.hand_out(1, to=BOB)
-    effects = driven.owner.node_gone(ANN)
+    effects = driven.owner.liveness.node_gone(ANN)
     reason = "attempt 1 on node ann's was lost: its node is gone; it may run at most once"
     assert effects == [Emit(JobRequeued(RUN, "a", 1, ANN, reason)), Send(BOB, Stopping(RUN))]
     assert ending(driven.fold) == (State.FAILED, f"task 'a' failed: {reason}")
@@ -360,12 +353,12 @@ def test_job_waiting_for_log_write_is_never_considered_lost() -> None:
     driven.begin()
     driven.job(0)
     driven.owner.flush(0.0, 0.0)
-    assert driven.owner.on_holding(ANN, [], 60.0) == []
+    assert driven.owner.liveness.on_holding(ANN, [], 60.0) == []
     _, released = driven.log.answered([True])
     assert any(isinstance(effect, Send) and isinstance(effect.message, Work) for effect in released)
-    driven.owner.logged(None, [*released, Send(ANN, ReportsAck(RUN, 1)), requeued("a", 1, "")], 60.0)
-    assert driven.owner.on_holding(ANN, [], 62.0) == []
-    assert driven.owner.on_holding(ANN, [], 62.1) != []
+    driven.owner.logged([*released, Send(ANN, ReportsAck(RUN, 1)), requeued("a", 1, "")], 60.0)
+    assert driven.owner.liveness.on_holding(ANN, [], 62.0) == []
+    assert driven.owner.liveness.on_holding(ANN, [], 62.1) != []
 
 
 def test_silent_node_is_queried_about_its_attempts_until_it_answers() -> None:
@@ -379,7 +372,7 @@ def test_silent_node_is_queried_about_its_attempts_until_it_answers() -> None:
     assert (driven.owner.wake(13.0), driven.owner.deadline()) == ([question], 14.0)
     assert driven.owner.wake(13.5) == []
     assert driven.owner.wake(14.0) == [question]
-    driven.owner.on_holding(ANN, [attempt(0)], 14.5)
+    driven.owner.liveness.on_holding(ANN, [attempt(0)], 14.5)
     assert driven.owner.wake(15.0) == [Send(BOB, Owned(RUN, 1))]
 
 
@@ -395,16 +388,16 @@ def test_dead_node_gets_no_acknowledgement_and_is_forgotten() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     driven.report(finished(attempt(0)), by=ANN)
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     assert driven.write().released == []
-    assert driven.owner._receipts._seen == {}
+    assert driven.owner._reports.receipts._seen == {}
 
 
 def test_duplicate_reports_from_node_presumed_dead_are_applied_once() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     driven.report(finished(attempt(0)))
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     driven.report(finished(attempt(0)))
     assert driven.fold.done_count == 1
 
@@ -424,18 +417,18 @@ def test_takeover_dispatches_nothing_until_all_nodes_list_their_attempts() -> No
     for node in (ME, ANN, BOB):
         assert driven.owner.wake(0.1) == []
         assert driven.queued() == []
-        assert driven.owner.awaits(node)
-        driven.owner.on_holding(node, [], 0.1)
-        assert not driven.owner.awaits(node)
+        assert driven.owner.liveness.awaits(node)
+        driven.owner.liveness.on_holding(node, [], 0.1)
+        assert not driven.owner.liveness.awaits(node)
     driven.owner.wake(0.1)
     assert driven.queued() == [1]
     driven.hand_out(1, to=BOB)
-    assert [driven.owner.awaits(node) for node in (ME, ANN, BOB)] == [False, False, True]
+    assert [driven.owner.liveness.awaits(node) for node in (ME, ANN, BOB)] == [False, False, True]
 
 
 def test_attempts_whose_start_did_not_reach_the_log_are_adopted() -> None:
     driven = takeover()
-    assert driven.owner.on_holding(ANN, [attempt(0), attempt(1, 3)], 0.1) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0), attempt(1, 3)], 0.1) == []
     assert driven.write().entries == [started(0), started(1, 3)]
     driven.owner.wake(0.3)
     assert driven.queued() == []
@@ -445,7 +438,7 @@ def test_attempts_whose_start_did_not_reach_the_log_are_adopted() -> None:
 
 def test_running_chain_continues_on_its_node_after_takeover() -> None:
     driven = takeover(started(0), names="a b c", edges="a>b b>c")
-    assert driven.owner.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.1) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.1) == []
     assert driven.write().released == []
     driven.report(finished(attempt(0)), finished(attempt(1)))
     assert driven.fold.states == [State.COMPLETED, State.COMPLETED, State.RUNNING]
@@ -470,40 +463,40 @@ def test_stale_attempts_are_cancelled_after_log_write(stale: Attempt) -> None:
     driven = takeover(
         started(1, 1), ended(1, State.LOST, retry=True), started(3, 1, 1, BOB), names="a b c d", edges="a>c"
     )
-    assert driven.owner.on_holding(ANN, [stale], 0.1) == []
+    assert driven.owner.liveness.on_holding(ANN, [stale], 0.1) == []
     assert driven.write().released[-1] == Send(ANN, Cancel((stale,)))
 
 
 def test_later_attempt_of_the_last_owner_replaces_the_one_in_the_log() -> None:
     driven = takeover(started(1, 1, 1, BOB))
-    driven.owner.on_holding(ANN, [attempt(1, 2)], 0.1)
+    driven.owner.liveness.on_holding(ANN, [attempt(1, 2)], 0.1)
     lost_end, start = [each for each in driven.write().entries if not isinstance(each, TasksQueued)]
     assert (lost_end.state, lost_end.is_excused, start) == (State.LOST, True, TaskStarted(1, 2, 1, ANN))
-    driven.owner.on_holding(BOB, [attempt(1, 1)], 0.1)
+    driven.owner.liveness.on_holding(BOB, [attempt(1, 1)], 0.1)
     assert driven.write().released[-1] == Send(BOB, Cancel((attempt(1, 1),)))
 
 
 def test_cancelled_attempt_is_not_adopted_when_its_task_becomes_ready() -> None:
     driven = takeover(edges="a>b")
     doom = Send(ANN, Cancel((attempt(1),)))
-    driven.owner.on_holding(ANN, [attempt(1)], 0.1)
+    driven.owner.liveness.on_holding(ANN, [attempt(1)], 0.1)
     driven.owner.wake(1.0)
     assert (driven.write().released, driven.queued()) == ([], [])
     driven.owner.wake(1.1)
     assert driven.queued() == [0]
     driven.fold.apply(ended(0))
-    driven.owner.on_holding(ANN, [attempt(1)], 1.2)
+    driven.owner.liveness.on_holding(ANN, [attempt(1)], 1.2)
     assert driven.write().released == [doom]
     assert 1 not in driven.owner.active
 
 
 def test_work_far_beyond_the_log_of_the_last_owner_is_kept_in_whatever_order_it_is_reported() -> None:
     driven = takeover(names="a b c d e", edges="a>b a>c b>d c>d d>e a>e")
-    driven.owner.on_holding(ANN, [attempt(1), attempt(3)], 0.1)
+    driven.owner.liveness.on_holding(ANN, [attempt(1), attempt(3)], 0.1)
     driven.report(finished(attempt(1)))
     driven.report(finished(attempt(3)), first=2)
     driven.owner.wake(0.1)
-    driven.owner.on_holding(BOB, [attempt(0), attempt(2), attempt(4)], 0.1)
+    driven.owner.liveness.on_holding(BOB, [attempt(0), attempt(2), attempt(4)], 0.1)
     driven.report(finished(attempt(0)), finished(attempt(2)), by=BOB)
     driven.owner.wake(0.2)
     assert driven.fold.states == [State.COMPLETED] * 4 + [State.RUNNING]
@@ -514,17 +507,17 @@ def test_work_far_beyond_the_log_of_the_last_owner_is_kept_in_whatever_order_it_
 def test_holding_list_sent_before_takeover_query_does_not_lose_attempts() -> None:
     """A node that has not heard of this take-over yet lists its attempts for the owner before."""
     driven = takeover(started(0))
-    assert driven.owner.on_holding(ANN, [], 0.1, is_answer=False) == []
-    assert driven.owner.awaits(ANN)
-    assert driven.owner.on_holding(ANN, [attempt(0)], 0.2, is_answer=True) == []
-    assert driven.owner.on_holding(ANN, [], 0.3, is_answer=True) != []
+    assert driven.owner.liveness.on_holding(ANN, [], 0.1, is_answer=False) == []
+    assert driven.owner.liveness.awaits(ANN)
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.2, is_answer=True) == []
+    assert driven.owner.liveness.on_holding(ANN, [], 0.3, is_answer=True) != []
 
 
 def test_unlisted_attempt_is_lost_when_takeover_answer_times_out() -> None:
     driven = takeover(started(0))
-    assert driven.owner.on_holding(ANN, [], 60.0, is_answer=False) == []
+    assert driven.owner.liveness.on_holding(ANN, [], 60.0, is_answer=False) == []
     assert driven.owner.active.ask(0.0, 60.0) == (ANN,)
-    assert driven.owner.on_holding(ANN, [], 60.1, is_answer=True) != []
+    assert driven.owner.liveness.on_holding(ANN, [], 60.1, is_answer=True) != []
 
 
 def test_takeover_stops_waiting_for_silent_nodes_after_timeout() -> None:
@@ -535,9 +528,9 @@ def test_takeover_stops_waiting_for_silent_nodes_after_timeout() -> None:
 
 def test_takeover_does_not_wait_for_dead_node() -> None:
     driven = takeover()
-    driven.owner.on_holding(ME, [], 0.1)
-    driven.owner.on_holding(ANN, [], 0.1)
-    driven.owner.node_gone(BOB)
+    driven.owner.liveness.on_holding(ME, [], 0.1)
+    driven.owner.liveness.on_holding(ANN, [], 0.1)
+    driven.owner.liveness.node_gone(BOB)
     driven.owner.wake(0.1)
     assert driven.queued() == [0, 1]
 
@@ -545,20 +538,20 @@ def test_takeover_does_not_wait_for_dead_node() -> None:
 def test_attempts_reported_late_are_adopted_if_task_is_still_queued() -> None:
     driven = takeover()
     driven.owner.wake(0.3)
-    driven.owner.on_holding(ANN, [attempt(0)], 0.4)
+    driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.4)
     assert driven.queued() == [1]
 
 
 def test_attempts_of_a_later_owner_are_left_to_it() -> None:
     driven = takeover()
     driven.write()
-    assert driven.owner.on_holding(ANN, [attempt(0, epoch=9)], 0.1) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0, epoch=9)], 0.1) == []
     assert driven.write().released == []
 
 
 def test_logged_attempts_continue_on_their_nodes_after_takeover() -> None:
     driven = takeover(started(0))
-    driven.owner.on_holding(ANN, [attempt(0)], 0.1)
+    driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.1)
     driven.owner.wake(0.3)
     assert driven.queued() == [1]
     driven.report(finished(attempt(0)))
@@ -573,7 +566,7 @@ def test_stop_ends_queued_tasks_and_notifies_nodes_of_running_ones() -> None:
     driven.begin()
     driven.hand_out(0)
     driven.owner.wake(0.0)
-    driven.owner._push((1, 2))
+    driven.owner.scheduler.requeue((1, 2))
     assert driven.owner.ask_stop(Stop.STOP, "enough") == [Send(ANN, Stopping(RUN))]
     assert driven.dispatcher.waiting == {}
     stopped = [typed(TaskEnded(each, 0, State.STOPPED, reason="not started: enough")) for each in (1, 2)]
@@ -618,8 +611,8 @@ def test_stale_attempt_is_not_cancelled_if_log_write_is_rejected() -> None:
     """Or else the owner that takes over counts it, and takes its forced end for a failure of the task."""
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
-    driven.owner.node_gone(ANN)
-    assert driven.owner.on_holding(ANN, [attempt(0)], 9.0) == []
+    driven.owner.liveness.node_gone(ANN)
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0)], 9.0) == []
     (ask,) = driven.owner.flush(9.0, 0.0)
     assert isinstance(ask, Ask)
     assert driven.log.answered([False]) == (None, [])
@@ -629,15 +622,15 @@ def test_cancel_is_resent_whenever_node_lists_the_attempt() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.ask_stop(Stop.CANCEL, "at once")
-    assert driven.owner.on_holding(ANN, [attempt(0)], 0.5) == cancelled(attempt(0))
-    assert driven.owner.on_holding(BOB, [], 0.5) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.5) == cancelled(attempt(0))
+    assert driven.owner.liveness.on_holding(BOB, [], 0.5) == []
 
 
 def test_an_attempt_that_is_lost_while_the_run_stops_is_not_queued_again() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
     driven.owner.ask_stop(Stop.STOP, "enough")
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     assert driven.fold.states == [State.STOPPED, State.STOPPED]
     assert driven.queued() == []
 
@@ -701,7 +694,7 @@ def test_the_end_is_logged_with_the_timings_and_then_the_record_becomes_final() 
 
 def test_a_large_dag_leaves_its_timings_to_the_log() -> None:
     driven = DrivenDag(dag("a b"), max_provenance_tasks=1)
-    driven.owner.write_provenance(None)
+    driven.owner.writer.write_provenance(None)
     assert not any(isinstance(request, SetFields) for request in driven.write().requests)
 
 
@@ -750,7 +743,7 @@ def test_the_record_does_not_become_final_if_the_log_refuses_the_end() -> None:
 
 def test_timings_count_from_the_start_of_the_run() -> None:
     driven = DrivenDag(dag("a"))
-    driven.owner.write_provenance(None)
+    driven.owner.writer.write_provenance(None)
     (timings,) = driven.write().requests[:1]
     assert isinstance(timings, SetFields)
     assert timings.items == {"log.d:1": {"start_time": instant(1500.0), "queue": "dag", "tasks": {}}}

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import NodeId
@@ -23,8 +24,12 @@ def dispatcher(*members: Member, waiting: int = 0) -> Dispatcher:
     made = Dispatcher(SETTINGS, ME)
     made.set_members(members or (member(ANN), member(BOB)))
     for job in jobs(waiting):
-        made.push_tasks(job.run, [job.task], "task", 0)
+        made.push_tasks(job.run, [job.task], Constraints("task"), 0)
     return made
+
+
+def offers(made, now):
+    return [(to, offer.queues) for to, offer in made.offers(now)]
 
 
 # --- jobs and credit ---
@@ -95,8 +100,8 @@ def test_node_gets_no_jobs_of_queue_it_does_not_serve() -> None:
 
 def test_reported_backlog_counts_only_queues_the_node_serves() -> None:
     made = dispatcher(member(ANN, queues=("task", "io", "empty")), waiting=2)
-    made.push_tasks(RUN, [10], "io", 0)
-    made.push_tasks(RUN, [11], "gpu", 0)
+    made.push_tasks(RUN, [10], Constraints("io"), 0)
+    made.push_tasks(RUN, [11], Constraints("gpu"), 0)
     made.demand(ANN, 1, 0, 0.0)
     assert made.assign(0.0) == [Allotment(ANN, jobs(1), backlog=2)]
 
@@ -108,7 +113,7 @@ def test_a_removed_job_is_not_handed_out() -> None:
     made.demand(ANN, 2, 0, 0.0)
     assert made.assign(0.0) == [Allotment(ANN, jobs(1, first=1), 0)]
     made.remove(jobs(1, first=1)[0])
-    made.push_tasks(RUN, [7], "io", 0)
+    made.push_tasks(RUN, [7], Constraints("io"), 0)
     made.remove(Waiting(RUN, 7))
     assert made.waiting == {}
 
@@ -157,7 +162,7 @@ def test_credit_from_non_member_is_ignored() -> None:
 def test_dead_node_loses_its_credit() -> None:
     made = dispatcher(waiting=1)
     made.demand(ANN, 5, 0, 0.0)
-    made.offers(0.0)
+    offers(made, 0.0)
     made.set_members([member(BOB)])
     assert made.assign(0.0) == []
     made.set_members([member(ANN), member(BOB)])
@@ -178,24 +183,24 @@ def test_offer_goes_to_serving_nodes_without_credit_and_is_repeated() -> None:
     made.demand(BOB, 1, 0, 0.0)
     made.assign(0.0)
     made.demand(BOB, 2, 1, 0.0)
-    assert made.offers(0.0) == [(ANN, {"task": 1})]
-    assert made.offers(0.5) == []
-    assert made.offers(1.0) == [(ANN, {"task": 1})]
+    assert offers(made, 0.0) == [(ANN, {"task": 1})]
+    assert offers(made, 0.5) == []
+    assert offers(made, 1.0) == [(ANN, {"task": 1})]
 
 
 def test_offer_contains_per_node_share_rounded_up() -> None:
     made = dispatcher(member(ANN), member(BOB), member(ME, queues=("gpu",)), waiting=5)
-    assert sorted(made.offers(0.0)) == [(ANN, {"task": 3}), (BOB, {"task": 3})]
+    assert sorted(offers(made, 0.0)) == [(ANN, {"task": 3}), (BOB, {"task": 3})]
 
 
 def test_queues_are_offered_together() -> None:
     made = dispatcher(member(ANN, queues=("task", "io")), waiting=1)
-    made.push_tasks(RUN, [10], "io", 0)
-    assert made.offers(0.0) == [(ANN, {"task": 1, "io": 1})]
+    made.push_tasks(RUN, [10], Constraints("io"), 0)
+    assert offers(made, 0.0) == [(ANN, {"task": 1, "io": 1})]
 
 
 def reported(made: Dispatcher, now: float) -> list[NodeId]:
-    return [to for to, _ in made.offers(now)]
+    return [to for to, _ in offers(made, now)]
 
 
 def test_job_is_offered_to_few_nodes_then_more_with_exponential_backoff() -> None:
@@ -214,7 +219,7 @@ def test_offers_per_job_do_not_depend_on_mesh_size() -> None:
         made = dispatcher(*(member(NodeId(str(number))) for number in range(count)))
         offered = 0
         for number in range(50):
-            made.push_tasks(RUN, [number], "task", 0)
+            made.push_tasks(RUN, [number], Constraints("task"), 0)
             offered += len(reported(made, number * 0.003))
         assert offered == 50 * SETTINGS.fanout
 
@@ -234,7 +239,7 @@ def test_offers_rotate_over_nodes_from_different_start_per_owner() -> None:
         made.set_members(nodes)
         seen: list[NodeId] = []
         for number in range(20):
-            made.push_tasks(RUN, [number], "task", 0)
+            made.push_tasks(RUN, [number], Constraints("task"), 0)
             seen += reported(made, number * 0.003)
         assert len(dict.fromkeys(seen)) == 40
         firsts.add(seen[0])
@@ -243,12 +248,12 @@ def test_offers_rotate_over_nodes_from_different_start_per_owner() -> None:
 
 def test_a_queue_that_was_empty_in_between_is_offered_anew() -> None:
     made = dispatcher(member(ANN), waiting=1)
-    made.offers(0.0)
+    offers(made, 0.0)
     made.remove(jobs(1)[0])
     assert made.deadline() == -math.inf
-    assert (made.offers(0.1), made.deadline()) == ([(ANN, {"task": 0})], math.inf)
-    made.push_tasks(RUN, [0], "task", 0)
-    assert made.offers(0.2) == [(ANN, {"task": 1})]
+    assert (offers(made, 0.1), made.deadline()) == ([(ANN, {"task": 0})], math.inf)
+    made.push_tasks(RUN, [0], Constraints("task"), 0)
+    assert offers(made, 0.2) == [(ANN, {"task": 1})]
 
 
 def test_offer_is_withdrawn_when_other_nodes_took_all_jobs() -> None:
@@ -256,61 +261,61 @@ def test_offer_is_withdrawn_when_other_nodes_took_all_jobs() -> None:
     assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.demand(BOB, 3, 0, 0.001)
     assert [allotment.backlog for allotment in made.assign(0.001)] == [0]
-    assert made.offers(0.001) == [(ANN, {"task": 0})]
+    assert offers(made, 0.001) == [(ANN, {"task": 0})]
 
 
 def test_offer_is_not_withdrawn_if_new_jobs_arrive_immediately() -> None:
     made = dispatcher(waiting=1)
     assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.remove(jobs(1)[0])
-    made.push_tasks(RUN, [7], "task", 0)
-    assert made.offers(0.001) == []
+    made.push_tasks(RUN, [7], Constraints("task"), 0)
+    assert offers(made, 0.001) == []
 
 
 def test_withdrawn_offer_includes_counts_of_other_queues() -> None:
     made = dispatcher(member(ANN, queues=("task", "io")), waiting=1)
-    made.push_tasks(RUN, [10], "io", 0)
-    made.offers(0.0)
+    made.push_tasks(RUN, [10], Constraints("io"), 0)
+    offers(made, 0.0)
     made.remove(jobs(1)[0])
-    assert made.offers(0.001) == [(ANN, {"io": 1, "task": 0})]
+    assert offers(made, 0.001) == [(ANN, {"io": 1, "task": 0})]
 
 
 def test_more_jobs_on_a_queue_that_was_offered_are_not_offered_again() -> None:
     made = dispatcher(member(ANN), waiting=1)
-    made.offers(0.0)
-    made.push_tasks(RUN, [10], "task", 0)
-    assert made.offers(0.1) == []
+    offers(made, 0.0)
+    made.push_tasks(RUN, [10], Constraints("task"), 0)
+    assert offers(made, 0.1) == []
 
 
 def test_new_member_gets_offer_immediately() -> None:
     made = dispatcher(member(ANN), waiting=1)
-    made.offers(0.0)
+    offers(made, 0.0)
     made.set_members([member(ANN), member(BOB)])
-    assert made.offers(0.1) == [(BOB, {"task": 1})]
+    assert offers(made, 0.1) == [(BOB, {"task": 1})]
 
 
 def test_rejoined_member_gets_offer_again() -> None:
     made = dispatcher(member(ANN), waiting=1)
-    made.offers(0.0)
+    offers(made, 0.0)
     made.set_members([])
     made.set_members([member(ANN)])
-    assert made.offers(0.1) == [(ANN, {"task": 1})]
+    assert offers(made, 0.1) == [(ANN, {"task": 1})]
 
 
 def test_node_that_revokes_credit_while_jobs_wait_gets_offer() -> None:
     made = dispatcher(member(ANN), waiting=1)
     made.demand(ANN, 3, 0, 0.0)
-    assert made.offers(0.0) == []
+    assert offers(made, 0.0) == []
     made.demand(ANN, 0, 0, 0.1)
-    assert made.offers(0.1) == [(ANN, {"task": 1})]
+    assert offers(made, 0.1) == [(ANN, {"task": 1})]
 
 
 def test_node_that_used_its_credit_gets_backlog_with_jobs_and_offer_only_later() -> None:
     made = dispatcher(member(ANN), waiting=4)
     made.demand(ANN, 1, 0, 0.0)
     assert [allotment.backlog for allotment in made.assign(0.0)] == [3]
-    assert [made.offers(now) for now in (0.0, 0.5)] == [[], []]
-    assert made.offers(1.6) == [(ANN, {"task": 3})]
+    assert [offers(made, now) for now in (0.0, 0.5)] == [[], []]
+    assert offers(made, 1.6) == [(ANN, {"task": 3})]
 
 
 # --- code ---
@@ -357,7 +362,7 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
         job = Waiting(RUN, number)
         match action:
             case "push" if job not in waiting:
-                made.push_tasks(job.run, [job.task], name, number % 3)
+                made.push_tasks(job.run, [job.task], Constraints(name), number % 3)
                 waiting[job] = name
             case "remove":
                 made.remove(job)
@@ -376,7 +381,7 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
                 assert queue == "task" or allotment.to == ANN
             given_to[allotment.to] += len(allotment.jobs)
             assert given_to[allotment.to] <= granted[allotment.to]
-        made.offers(tick * 0.1)
+        offers(made, tick * 0.1)
         counts = {queue: list(waiting.values()).count(queue) for queue in waiting.values()}
         assert made.waiting == counts
 
@@ -384,13 +389,13 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
 def test_node_that_revokes_unused_credit_gets_offer_again_immediately() -> None:
     """It came too late to be used, so that the node thinks that there is nothing here."""
     made = dispatcher(member(ANN), waiting=1)
-    made.offers(0.0)
+    offers(made, 0.0)
     made.demand(ANN, 1, 0, 0.1)
     made.demand(ANN, 0, 0, 0.11)
     assert made.assign(0.11) == []
-    assert made.offers(0.11) == [(ANN, {"task": 1})]
+    assert offers(made, 0.11) == [(ANN, {"task": 1})]
     made.demand(ANN, 0, 0, 0.12)
-    assert made.offers(0.12) == []
+    assert offers(made, 0.12) == []
 
 
 # --- large inputs on other hosts ---
@@ -404,7 +409,7 @@ def on_two_hosts() -> Dispatcher:
 
 def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes() -> None:
     made = on_two_hosts()
-    made.push_tasks(RUN, [0], "task", 0, ANN, home_bytes=25 * MB)
+    made.push_tasks(RUN, [0], Constraints("task"), 0, ANN, home_bytes=25 * MB)
     made.demand(BOB, 1, 0, 0.0)
     assert made.assign(0.0) == made.assign(0.19) == []
     assert made.assign(0.2) == [Allotment(BOB, jobs(1), 0)]
@@ -412,7 +417,7 @@ def test_idle_host_leaves_a_job_to_its_home_as_long_as_moving_the_inputs_takes()
 
 def test_on_one_host_no_slot_waits_for_a_home() -> None:
     made = dispatcher()
-    made.push_tasks(RUN, [0], "task", 0, ANN, home_bytes=25 * MB)
+    made.push_tasks(RUN, [0], Constraints("task"), 0, ANN, home_bytes=25 * MB)
     made.demand(BOB, 1, 0, 0.0)
     assert made.assign(0.0) == [Allotment(BOB, jobs(1), 0)]
     assert made.upcoming() == []
@@ -420,8 +425,8 @@ def test_on_one_host_no_slot_waits_for_a_home() -> None:
 
 def test_the_next_job_of_each_node_is_announced_once() -> None:
     made = on_two_hosts()
-    made.push_tasks(RUN, [0, 1], "task", 0, ANN, home_bytes=8 * MB)
-    made.push_tasks(RUN, [2, 3], "task", 0, BOB, home_bytes=8 * MB)
+    made.push_tasks(RUN, [0, 1], Constraints("task"), 0, ANN, home_bytes=8 * MB)
+    made.push_tasks(RUN, [2, 3], Constraints("task"), 0, BOB, home_bytes=8 * MB)
     assert made.upcoming() == [(ANN, Waiting(RUN, 0)), (BOB, Waiting(RUN, 2))]
     made.demand(ANN, 1, 0, 0.0)
     made.assign(0.0)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.fits import Fits
 from meshflow.protocol.profile import profile_key
@@ -9,6 +10,7 @@ from meshflow.protocol.software import AskFit, Fit, FitAnswer, Grade, Package, R
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, ME, RUN, member
 
+TASK = Constraints("task")
 PROFILE = b"profile"
 OTHER, LACKING = Fit(Grade.OTHER, "gauge 3.1 instead of 2.2"), Fit(Grade.LACKING, "no gauge")
 
@@ -46,19 +48,19 @@ class Owner:
         assert self.sends(ANN) == Grade.OTHER
 
     def sends(self, node) -> int:
-        return self.fits.refused_grade(("task", ""), PROFILE, node)
+        return self.fits.refused_grade(TASK, PROFILE, node)
 
     def hears(self, node, fit, now=0.0) -> None:
         self.fits.answered(node, FitAnswer(0, RUN, profile_key(PROFILE), fit), now)
 
     def takers(self, code="code") -> list:
-        return [*self.dispatcher.serving(self.fits.queue("task", PROFILE, code))]
+        return [*self.dispatcher.match(TASK._replace(packages=self.fits.packages(PROFILE, code))).nodes]
 
 
 def test_nothing_is_asked_while_all_fit_or_nearly() -> None:
     owner = Owner()
     owner.hears(ANN, Fit(Grade.NEAR, "gauge 2.2.1 instead of 2.2.0"))
-    assert (owner.fits.queue("task", PROFILE, "code"), owner.fits.flush(100.0)) == ("task", [])
+    assert (owner.fits.packages(PROFILE, "code"), owner.fits.flush(100.0)) == (None, [])
     assert owner.fits.notes == ["node ann has gauge 2.2.1 instead of 2.2.0; the work runs there all the same"]
 
 
@@ -119,10 +121,10 @@ def test_code_waits_for_the_only_node_that_has_loaded_it() -> None:
     owner = Owner()
     owner.sends(BOB)
     owner.dispatcher.set_members(owner.members[:1])
-    assert not owner.fits.hand_back(ANN, ("task", ""), "other", "ImportError: x", b"another profile")
-    assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x", PROFILE)
+    assert not owner.fits.hand_back(ANN, TASK, "other", "ImportError: x", b"another profile")
+    assert owner.fits.hand_back(ANN, TASK, "code", "ImportError: x", PROFILE)
     assert (owner.takers(), owner.fits.flush(0.0), owner.fits.flush(60.0), owner.takers()) == ([], [], [], [ANN])
-    assert not owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x", PROFILE)
+    assert not owner.fits.hand_back(ANN, TASK, "code", "ImportError: x", PROFILE)
 
 
 def test_run_that_fits_nowhere_keeps_to_one_kind_of_node() -> None:
@@ -137,18 +139,16 @@ def test_run_that_fits_nowhere_keeps_to_one_kind_of_node() -> None:
 
 def test_code_that_no_node_loads_fails_and_keeps_no_other_code_away() -> None:
     owner = Owner()
-    assert owner.fits.hand_back(ANN, ("task", ""), "code", "ImportError: x\nTraceback")
+    assert owner.fits.hand_back(ANN, TASK, "code", "ImportError: x\nTraceback")
     assert (owner.takers(), owner.takers("other")) == ([BOB], [ANN, BOB])
-    assert not owner.fits.hand_back(BOB, ("task", ""), "code", "ImportError: x")
+    assert not owner.fits.hand_back(BOB, TASK, "code", "ImportError: x")
 
 
 def test_people_and_pools_see_the_plain_queue() -> None:
     owner = Owner()
     owner.hears(ANN, OTHER)
-    queue = owner.fits.queue("task", PROFILE, "code")
-    owner.dispatcher.push_tasks(RUN, [1], queue, 0)
-    owner.dispatcher.push_tasks(RUN, [2], queue, 0, needs="cpus=2")
+    constraints = TASK._replace(packages=owner.fits.packages(PROFILE, "code"))
+    owner.dispatcher.push_tasks(RUN, [1], constraints, 0)
+    owner.dispatcher.push_tasks(RUN, [2], constraints._replace(needs="cpus=2"), 0)
     assert owner.dispatcher.waiting == {"task": 2}
     assert {line[0] for line in owner.dispatcher.demand_lines} == {"task"}
-    owner.fits.close()
-    assert not owner.dispatcher.serving(queue)

@@ -1,5 +1,7 @@
 """Calls that task processes of the own host make directly: what they are fed, and what comes of it when they end."""
 
+from unittest.mock import ANY
+
 import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
@@ -175,7 +177,7 @@ def test_process_death_fails_running_call_and_retries_queued_ones(is_closed_firs
         calling.caller.lease_supply.disconnected(attempt.task)
     calling.report(ANN, failed(attempt))
     calling.caller.lease_supply.disconnected(attempt.task)
-    assert calling.pop_ended() == [CallResults((deadly,), reason="killed by SIGKILL", node=ANN)]
+    assert calling.pop_ended() == [CallResults((deadly,), reason="killed by SIGKILL", node=ANN, outcome=ANY)]
     calling.grant(BOB, 1)
     assert made_by_mesh(calling, BOB) == [b"behind"]
 

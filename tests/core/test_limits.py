@@ -19,6 +19,11 @@ from tests.core.noding import Noding
 from tests.core.owning import Blueprints
 
 
+def admit(limits, tasks):
+    held = limits.hold_back(tasks)
+    return [task for task in tasks if task not in held]
+
+
 def limited(concurrency: int = 0, starts: int = 0, edges: str = ""):
     """The tasks 0 to 3 share a limit for each second; task 4 has none."""
     limit = Limit(concurrency, starts, float(bool(starts)), "fetch").text
@@ -27,7 +32,7 @@ def limited(concurrency: int = 0, starts: int = 0, edges: str = ""):
 
 def waiting(concurrency: int = 0, starts: int = 0) -> Limits:
     limits = Limits(DagRun(limited(concurrency, starts)))
-    assert limits.admit(range(5)) == [4]
+    assert admit(limits, range(5)) == [4]
     return limits
 
 
@@ -35,7 +40,7 @@ def test_a_place_is_free_when_its_attempt_has_ended_and_a_retry_waits_again() ->
     limits = waiting(concurrency=2)
     assert (limits.release(0.0), limits.release(9.0), limits.deadline()) == ([0, 1], [], math.inf)
     limits.note(ended(0, State.FAILED, retry=True))
-    assert (limits.admit([0, 1]), limits.release(9.0)) == ([1], [2])
+    assert (admit(limits, [0, 1]), limits.release(9.0)) == ([1], [2])
 
 
 def test_the_rate_counts_from_the_request_however_long_the_job_has_waited() -> None:
@@ -61,7 +66,7 @@ def test_a_new_owner_waits_for_a_period_and_counts_what_it_adopts() -> None:
     limits = Limits(fold)
     limits.take_over(10.0)
     limits.note(started(1))
-    assert (limits.admit([2, 3]), limits.release(10.9), limits.deadline(), limits.release(11.0)) == ([], [], 11.0, [2])
+    assert (admit(limits, [2, 3]), limits.release(10.9), limits.deadline(), limits.release(11.0)) == ([], [], 11.0, [2])
 
 
 def test_held_tasks_are_in_no_queue_and_let_others_pass() -> None:

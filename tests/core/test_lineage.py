@@ -35,7 +35,7 @@ def fold(spec: DagSpec, *entries: Entry) -> DagRun:
 def test_lost_value_is_recomputed_while_its_consumers_wait() -> None:
     run = fold(dag("a b c", "a>b a>c"), made(0), ended(1))
     assert tasks_to_recompute(run, 2, [large(0).blob]) == (0,)
-    assert run.apply(ValuesLost((0,))) == Step(ready=(0,))
+    assert run.apply(ValuesLost((0,))) == Step(ready=(0,), blocked=(1, 2))
     assert [run.is_open(each) for each in range(3)] == [True, False, False]
     assert run.states[1] is State.COMPLETED
     assert run.apply(made(0, 2, BOB)) == Step(ready=(2,))
@@ -49,7 +49,7 @@ def test_lost_inputs_of_lost_value_are_recomputed_too() -> None:
     run = fold(dag("small a b c", "small>a a>b b>c"), ended(0), made(1), made(2))
     assert run.take_unneeded() == [large(1)]
     assert tasks_to_recompute(run, 3, [large(2).blob]) == (1, 2)
-    assert run.apply(ValuesLost((1, 2))) == Step(ready=(1,))
+    assert run.apply(ValuesLost((1, 2))) == Step(ready=(1,), blocked=(2, 3))
     assert run.inputs(1) == (Input("small", None, Value(b"0")),)
     assert run.apply(made(1, 2)) == Step(ready=(2,))
     assert run.apply(made(2, 2)) == Step(ready=(3,))
@@ -72,7 +72,7 @@ def test_instance_is_recomputed_from_its_row() -> None:
     rows = (Value(b"x"), Value(b"y"))
     run = fold(dag("m c", "m>c", task("m", splits=())), ended(0, rows=rows), made(2), made(3))
     assert tasks_to_recompute(run, 1, [large(3).blob]) == (3,)
-    assert run.apply(ValuesLost((3,))) == Step(ready=(3,))
+    assert run.apply(ValuesLost((3,))) == Step(ready=(3,), blocked=(1,))
     assert run.inputs(3) == (Input("m", None, Value(b"y")),)
     assert run.apply(ended(3)) == Step(ready=(1,))
 

@@ -61,7 +61,7 @@ def test_element_is_dropped_after_its_successor_and_recomputed_from_lineage() ->
     run.apply(ended(A1))
     run.apply(ended(B1))
     assert tasks_to_recompute(run, SUM, [large(B0).blob]) == (A0, B0)
-    assert run.apply(ValuesLost((A0, B0))) == Step(ready=(A0,))
+    assert run.apply(ValuesLost((A0, B0))) == Step(ready=(A0,), blocked=(B0, 2))
     assert run.apply(ended(A0, value=large(A0, 2))) == Step(ready=(B0,))
     assert run.apply(ended(B0)) == Step(ready=(SUM,))
 
@@ -114,7 +114,7 @@ def test_lost_rows_are_made_again_for_the_same_instances() -> None:
     old, new = parts(large(FIT)), parts(large(FIT, 2))
     run = fold(LISTED, ended(LIST, value=large(LIST)), split(FIT, old), ended(FIRST))
     assert tasks_to_recompute(run, SECOND, [old[1].blob]) == (LIST, FIT)
-    assert run.apply(ValuesLost((LIST, FIT))) == Step(ready=(LIST,))
+    assert run.apply(ValuesLost((LIST, FIT))) == Step(ready=(LIST,), blocked=(FIT, 2, 3))
     assert run.apply(ended(LIST, value=large(LIST, 2))) == Step(ready=(FIT,))
     shorter = finished_entry(finished(attempt(FIT, 2), rows=new[:1]), run, "ann")
     assert (shorter.state, "had 2 elements, and have 1 now" in shorter.reason) == (State.FAILED, True)

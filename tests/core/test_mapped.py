@@ -151,9 +151,9 @@ def test_instances_are_not_handed_out_before_the_log_has_them() -> None:
     given.owner.flush(0.0, 0.0)
     assert given.queued() == []
     batch, effects = given.log.answered([True, True])
-    given.owner.logged(batch, effects, 0.0)
+    given.owner.logged(effects, 0.0)
     assert given.queued() == [FIRST, SECOND]
-    assert given.write().entries == [TasksQueued((FIRST, SECOND))]
+    assert batch.entries[-1] == TasksQueued((FIRST, SECOND))
 
 
 def test_instance_job_refers_to_code_of_its_mapped_task() -> None:
@@ -201,7 +201,7 @@ def test_takeover_after_split_continues_with_same_instances() -> None:
     log: list[Entry] = [ended(MODEL), ended(LIST), split(), ended(FIRST), started(SECOND)]
     given = DrivenDag(mapped(), *log, epoch=2)
     given.begin(is_takeover=True)
-    given.owner.on_holding(ANN, [attempt(SECOND)], 0.0)
+    given.owner.liveness.on_holding(ANN, [attempt(SECOND)], 0.0)
     given.report(finished(attempt(SECOND)))
     given.write()
     assert [given.fold.states[each] for each in (FIRST, SECOND)] == [State.COMPLETED] * 2
@@ -212,7 +212,7 @@ def test_takeover_after_split_continues_with_same_instances() -> None:
 def test_takeover_before_logged_split_does_not_adopt_unknown_instances() -> None:
     given = DrivenDag(mapped(), ended(MODEL), ended(LIST), epoch=2)
     given.begin(is_takeover=True)
-    given.owner.on_holding(ANN, [attempt(FIRST)], 0.0)
+    given.owner.liveness.on_holding(ANN, [attempt(FIRST)], 0.0)
     given.write()
     assert FIRST not in given.owner.active
 

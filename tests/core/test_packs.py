@@ -139,7 +139,7 @@ def test_packed_tasks_of_dead_node_are_requeued_individually() -> None:
     driven = side_by_side(2)
     driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
-    driven.owner.node_gone(ANN)
+    driven.owner.liveness.node_gone(ANN)
     assert driven.queued() == [0, 1]
 
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings, permanent
+from meshflow.core.dispatch.constraints import Constraints
+from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.lifetime import longest_task_s
 from meshflow.core.pools import (
     Demand,
@@ -22,7 +23,7 @@ from meshflow.core.pools import (
 )
 from meshflow.core.reasons import Node, of_task, of_tasks
 from meshflow.core.shortfall import shortfall_among
-from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import NodeStatus, OpenCalls
 from meshflow.protocol.member import Member
 from meshflow.protocol.pools import JobTemplate, Pace, Phase, Pool, PoolJob
@@ -141,7 +142,7 @@ def problems(cluster: Cluster) -> list[Any]:
         ({("task", f"duration={longest_task_s(8 * HOUR_S)}"): 1}, 1),
         ({("task", f"duration={8 * HOUR_S}"): 1}, 0),
         ({("task", "cpus=5"): 1, ("task", "gpus=4"): 1, ("task", "detector=1"): 1}, 0),
-        ({("other", ""): 1, (permanent("task"), ""): 1}, 0),
+        ({("other", ""): 1}, 0),
     ],
 )
 def test_jobs_are_wanted_only_for_tasks_that_fit(demand: Demand, count: int) -> None:
@@ -185,7 +186,7 @@ def test_a_pool_whose_jobs_start_keeps_its_tasks() -> None:
 def test_demand_includes_calls_that_can_leave_their_host() -> None:
     calls = OpenCalls(RunId("calls:c"), "f", "task", 2, 5), OpenCalls(RunId("calls:c"), "f", "task", 0, 3, "gpus=1")
     statuses = [
-        status(demand=(("task", "", 4),), calls=(*calls, replace(calls[0], is_local=True))),
+        status(demand=(("task", "", 4),), calls=(*calls, replace(calls[0], needs_permanent_node=True))),
         status(waiting={"task": 7}, demand=(("task", "", 1), ("task", "gpus=1", 6))),
         status(demand=(("task", "", 100),), is_behind=True),
     ]
@@ -195,10 +196,10 @@ def test_demand_includes_calls_that_can_leave_their_host() -> None:
 
 def test_an_owner_reports_any_number_of_needs_in_few_lines() -> None:
     dispatcher, run = Dispatcher(DispatchSettings(), LOGIN.id), RunId("r/d")
-    dispatcher.push_tasks(run, range(3), "task", 0)
+    dispatcher.push_tasks(run, range(3), Constraints("task"), 0)
     for task in range(3, 1003):
-        dispatcher.push_tasks(run, [task], "task", 0, NO_NODE, f"memory={GB + task}")
-    dispatcher.push_tasks(run, [1003], "task", 0, NO_NODE, "gpus=1")
+        dispatcher.push_tasks(run, [task], Constraints("task", needs=f"memory={GB + task}"), 0)
+    dispatcher.push_tasks(run, [1003], Constraints("task", needs="gpus=1"), 0)
     lines = dispatcher.demand_lines
     assert (lines[0], lines[-1], sum(count for *_, count in lines)) == ((*PLAIN, 3), ("task", "gpus=1", 1), 1004)
     assert len(lines) < 20
@@ -442,7 +443,9 @@ def test_a_suspended_job_is_shown_as_such() -> None:
 @pytest.mark.parametrize("is_paused", [False, True])
 def test_status_does_not_miss_a_node_for_the_queue_of_a_pool(is_paused: bool) -> None:
     login = replace(LOGIN, pools=(replace(GPU, is_paused=is_paused),))
-    reports = [NodeReport(login, status(login, waiting={"task": 1, permanent("task"): 2, permanent("dag"): 1}))]
+    reports = [
+        NodeReport(login, status(login, waiting={"task": 3, "dag": 1}, waiting_for_permanent={"task": 2, "dag": 1}))
+    ]
     assert [(each.text[:6], each.fix) for each in find_problems(reports, [])] == [
         ("2 task", "meshflow node --queues task")
     ]

@@ -8,9 +8,10 @@ import pytest
 
 from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, failures, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
-from meshflow.protocol.outcome_adapter import read_outcome, read_run_reason
-from meshflow.protocol.outcomes import PLAIN
-from meshflow.protocol.records import State, TaskEnded
+from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
+from meshflow.protocol.records import State
+from meshflow.protocol.waits import Mismatch, PassedOver, TaskState, Waits, pack_states
 from meshflow.views.run import DagView, RunView, TaskView
 from tests.core.builders import dag
 
@@ -19,13 +20,11 @@ BUSY = IDLE._replace(running=("fit", "scan"))
 NOW = 1000.0
 
 
-def waiting(**fields: object) -> TaskView:
+def waiting(reason="", **fields: object) -> TaskView:
     """A task that waits for a slot."""
-    if "reason" in fields:
-        fields["outcome"] = read_outcome(
-            TaskEnded(0, 0, fields.get("state", State.FAILED), reason=fields.pop("reason"))
-        )
-    return replace(TaskView("fit", "task", State.QUEUED, queued_at=900.0), **fields)
+    return replace(
+        TaskView("fit", "task", State.QUEUED, queued_at=900.0, outcome=Outcome(Cause.RAISED, reason)), **fields
+    )
 
 
 @pytest.mark.parametrize(
@@ -42,12 +41,6 @@ def waiting(**fields: object) -> TaskView:
         ),
         (waiting(), [BUSY], "slots_busy", "all 2 for queue 'task' are busy with fit on lab1, scan on lab1"),
         (waiting(), [BUSY, IDLE], "starting", "is about to start"),
-        (
-            waiting(node="lab2", reason="OSError: full\ntrace"),
-            [BUSY, IDLE._replace(name="lab2")],
-            "slots_busy",
-            "waits for a slot on another host, after its attempt on lab2: OSError: full",
-        ),
         (waiting(reason="RuntimeError: cold\ntrace", next_at=1060.0), [], "retry_backoff", "after: RuntimeError: cold"),
         (waiting(state=State.RUNNING, node="lab2"), [], "running", "runs on lab2"),
         (waiting(state=State.COMPLETED), [], "completed", "has completed"),
@@ -59,7 +52,12 @@ def waiting(**fields: object) -> TaskView:
             "no parent selected it",
         ),
         (waiting(state=State.FAILED, node="lab1", reason="E: x\ny"), [], "failed", "failed on lab1: E: x"),
-        (waiting(state=State.STOPPED, reason="not started: task 'a' failed: x"), [], "upstream_failed", "was stopped"),
+        (
+            waiting(state=State.STOPPED, outcome=Outcome(Cause.RUN_STOPPED, task="a")),
+            [],
+            "upstream_failed",
+            "was stopped",
+        ),
         (waiting(state=State.CANCELLED, reason="enough"), [], "ended_early", "was cancelled: enough"),
     ],
 )
@@ -172,14 +170,23 @@ def test_a_mapped_task_and_the_tasks_after_it_wait_for_its_instances() -> None:
 def test_a_run_that_was_asked_to_end_or_has_a_failed_task_is_stopping() -> None:
     part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.RUNNING)
     part.tasks = [waiting(state=State.RUNNING, node="lab1")]
-    run = a_run(state=State.RUNNING, dags={"d:1": part}, stopping=Stopping("enough", 950.0), paused_at=940.0)
+    run = a_run(
+        state=State.RUNNING,
+        dags={"d:1": part},
+        stopping=Stopping(Outcome(Cause.STOP_REQUESTED, "enough"), 950.0),
+        paused_at=940.0,
+    )
     reason = of_run(run, [IDLE], NOW)
     assert (codes(reason), reason.since) == (("stopping", ["running"]), 950.0)
     assert sentences(reason) == [
         "run of 'scan' is stopping, and ends when its running tasks have ended: enough",
         "task 'fit' runs on lab1",
     ]
-    run.stopping, run.paused_at, part.stopping = None, None, Stopping("task 'a' failed", 960.0)
+    run.stopping, run.paused_at, part.stopping = (
+        None,
+        None,
+        Stopping(Outcome(Cause.TASK_FAILED, "task 'a' failed"), 960.0),
+    )
     assert codes(of_run(run, [IDLE], NOW)) == ("stopping", ["running"])
     run.dags["e:1"] = replace(part, name="e:1", stopping=None)
     assert codes(of_run(run, [IDLE], NOW)) == ("running", ["stopping", "running"])
@@ -197,5 +204,22 @@ def test_the_task_that_the_reason_names_is_the_first_failure() -> None:
     tasks = [waiting(state=State.FAILED) for _ in range(5)]
     for number, task in enumerate(tasks):
         task.name = f"fit[{number}]"
-    dag = SimpleNamespace(tasks=tasks, outcome=read_run_reason(State.FAILED, "task 'fit[4]' failed: no peak"))
+    dag = SimpleNamespace(tasks=tasks, outcome=Outcome(Cause.TASK_FAILED, task="fit[4]"))
     assert [task.name for _, task in failures({"main:1": dag})] == ["fit[4]", "fit[0]", "fit[1]"]
+
+
+def test_waiting_tasks_are_explained_by_the_states_at_their_owner() -> None:
+    part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.RUNNING)
+    part.tasks = [waiting(limit="1 0 0.0 fit") for _ in range(4)] + [waiting("OSError: full\ntrace", node="lab2")]
+    states = [TaskState[name] for name in ("QUEUED", "LIMITED", "TAKEOVER", "UNLOGGED", "QUEUED")]
+    waits = Waits(
+        part.run, pack_states(bytearray(states)), (PassedOver("task", (4,), (("lab2", Mismatch.AVOIDED, ""),)),)
+    )
+    nodes = [BUSY._replace(owned={part.run: waits}), IDLE._replace(name="lab2")]
+    assert [each.text for each in of_run(a_run(state=State.RUNNING, dags={"d:1": part}), nodes, NOW).because] == [
+        "is about to start",
+        "waits for its limit of 1 at a time",
+        "waits until node lab1, which has taken over its run, knows which tasks are running",
+        "waits until node lab1 has written the log of its run to the store",
+        "waits for a slot on another host, after its attempt on lab2: OSError: full",
+    ]

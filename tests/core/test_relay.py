@@ -80,7 +80,7 @@ def test_a_flush_is_answered_when_the_timings_are_written() -> None:
 def test_only_the_current_attempt_is_confirmed_and_only_after_an_append() -> None:
     relayed = Relayed()
     (first,) = relayed.hand_out(0)
-    relayed.owner.node_gone(ANN)
+    relayed.owner.liveness.node_gone(ANN)
     assert relayed.ask(CONFIRM, first) == relayed.write().released == []
     (second,) = relayed.hand_out(0)
     assert relayed.ask(CONFIRM, first) == relayed.write().released == []
@@ -260,7 +260,7 @@ def test_a_join_of_an_attempt_that_was_lost_does_not_make_the_next_one_idle() ->
     relayed = Relayed(dag("a"))
     relayed.hand_out(0)
     relayed.ask("join_dags", attempt(0), names=None)
-    relayed.owner.node_gone(ANN)
+    relayed.owner.liveness.node_gone(ANN)
     relayed.hand_out(0, to=BOB)
     assert relayed.relay.flush(False, 0.1) == [join(attempt(0), is_idle=False)]
 

@@ -36,9 +36,9 @@ def test_an_attempt_that_ended_because_its_run_is_cancelled_is_cancelled() -> No
 def test_cancelled_attempt_is_not_adopted_later() -> None:
     """When it was listed, its parent's end was on its way; when it is listed again, its own is."""
     driven = takeover(names="a b", edges="a>b")
-    assert driven.owner.on_holding(ANN, [attempt(1)], 0.1) == []
+    assert driven.owner.liveness.on_holding(ANN, [attempt(1)], 0.1) == []
     driven.fold.apply(ended(0))
-    driven.owner.on_holding(ANN, [attempt(1)], 0.2)
+    driven.owner.liveness.on_holding(ANN, [attempt(1)], 0.2)
     assert not driven.owner.active.is_current(attempt(1), ANN)
 
 

@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from meshflow.core.owner.validation import contradictions
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.dependencies import PROBE, REMAKE
 from meshflow.protocol.effects import Send
@@ -100,22 +101,21 @@ class World:
         self.ran, log, jobs, epochs = [], [], [], count(1)
         while True:
             epoch, numbers = next(epochs), count(1)
-            driven = DrivenDag(spec, epoch=epoch, adopt_s=0.0, record=dag_record(keep_going=True))
+            fold = DagRun(spec, keeps_ends=False, keep_going=True)
+            driven = DrivenDag(spec, *log, fold=fold, epoch=epoch, adopt_s=0.0, record=dag_record(keep_going=True))
             driven.dispatcher.set_members([member(node, build=BUILD) for node in (ME, ANN, BOB)])
-            driven.fold.__init__(spec, keeps_ends=False, keep_going=True)
-            for entry in log:
-                driven.fold.apply(entry)
-            driven.owner._logged_count = driven.fold.total_count
             effects = driven.owner.begin([ME, ANN, BOB], epoch > 1, 0.0)
             for node in (ME, ANN, BOB) if epoch > 1 else ():
-                effects += driven.owner.on_holding(node, [job.attempt for job in jobs if node == ANN], 0.0)
+                effects += driven.owner.liveness.on_holding(node, [job.attempt for job in jobs if node == ANN], 0.0)
             while True:
                 effects += driven.owner.wake(0.0)
                 for _ in range(2):
                     written = driven.write()
                     log += written.entries
                     effects += written.released
-                    jobs += driven.owner.make_jobs(driven.owner.runnable_on(self.queued(driven), ANN), ANN, 0.0)
+                    jobs += driven.owner.make_jobs(driven.owner.sendable(self.queued(driven)), ANN, 0.0)
+                scheduler = driven.owner.scheduler
+                assert [*scheduler.states.illegal_transitions(), *contradictions(scheduler, driven.dispatcher)] == []
                 cancels = [each.message for each in effects if isinstance(each, Send)]
                 ended = {attempt for each in cancels if isinstance(each, Cancel) for attempt in each.attempts}
                 jobs, effects = [job for job in jobs if job.attempt not in ended], []

@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshflow.core.owner import setbacks
 from meshflow.core.run import notes
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor, ExecutorPool
@@ -22,6 +21,8 @@ from meshflow.models.action import Action
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.notebooks import NotebookTask
+from meshflow.protocol.outcomes import ErrorKind
+from meshflow.system.error_analysis import classify_error
 from meshflow.tasks.step_result import StepFailed
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes import Volume
@@ -194,7 +195,7 @@ def test_dead_or_missing_kernel_fails_task(run: Run, tmp_path: Path) -> None:
         run(NotebookTask("task", "x.ipynb", workspace=tmp_path))
     with pytest.raises(StepFailed, match="this node has no kernel 'forth'; choose by kernel=: 'python3'") as caught:
         run(NotebookTask("task", "x.ipynb", kernel="forth", workspace=tmp_path))
-    assert setbacks._refusal(str(caught.value)), "another host may have it, so the task goes on there"
+    assert classify_error(caught.value).kind is ErrorKind.HOST, "another host may have it, so the task goes on there"
 
 
 def test_kernel_startup_failure_is_reported_briefly(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,12 +4,12 @@ from meshflow.client.client import Client
 from meshflow.core.reasons import Node, of_run
 from meshflow.protocol.client_messages import Hindrance, NodeStatus
 from meshflow.protocol.member import Member
-from meshflow.protocol.records import Noted
 from meshflow.protocol.requests import Append
+from meshflow.protocol.waits import Mismatch, PassedOver, TaskState, Waits, pack_states
 from meshflow.session.runs.explanation import Explainer, store_error_of, wait_reasons
 from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
-from tests.client.run_stories import DAG, RUN, batch, creation, dag_log, workflow_log
+from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
 
 
 def test_node_reports_are_polled_after_delay_with_backoff(client: Client, mesh: FakeMesh) -> None:
@@ -53,10 +53,11 @@ def test_tasks_held_back_by_owner_are_explained_as_limit_reached(client: Client,
 
 def test_a_task_that_idle_nodes_do_not_fit_waits_for_a_slot(client: Client, mesh: FakeMesh) -> None:
     misfit = "node carol has numpy 1.26 instead of 2.4"
-    noted = batch(DAG, 1, Noted(f"packages: {misfit}; the work runs elsewhere"))
-    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0]), Append(noted)])
+    passed_over = PassedOver("task", (), (("carol", Mismatch.PACKAGES, "numpy 1.26 instead of 2.4"),))
+    owned = {DAG: Waits(DAG, pack_states(bytearray([TaskState.QUEUED])), (passed_over,))}
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
     view = client.run(RUN).view()
-    idle, full = Node("carol", ("task",), 1, ()), Node("bob", ("task",), 1, ("other",))
+    idle, full = Node("carol", ("task",), 1, ()), Node("bob", ("task",), 1, ("other",), owned=owned)
     assert of_run(view, [idle, full._replace(running=())], 0.0).because[0].code == "starting"
     (own,) = of_run(view, [idle, full], 0.0).because
     assert (own.code, own.text) == ("slots_busy", f"waits for a slot on a node that fits it: {misfit}")

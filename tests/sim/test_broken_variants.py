@@ -1,4 +1,4 @@
-"""The checks can fail: five variants, each with one safeguard taken out, are caught by seeds that pass with it in.
+"""The checks can fail: variants, each with one safeguard taken out, are caught by seeds that pass with it in.
 
 `test_faults.py` plays the same seeds with all safeguards in.
 """
@@ -9,8 +9,9 @@ from dataclasses import replace
 import pytest
 
 from meshflow.core.membership.beliefs import Beliefs
+from meshflow.core.owner import task_states
 from meshflow.core.owner.active_attempts import ActiveAttempts
-from meshflow.core.owner.dagowner import DagOwner
+from meshflow.core.owner.attempts import Attempts
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect
@@ -73,13 +74,13 @@ def test_checks_catch_unconditional_claims() -> None:
 def test_checks_catch_lost_attempts_that_are_not_requeued(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def keep_still(self: DagOwner, task: int, why: str, **_: object) -> list[Effect]:
-        self.active.take(task)
+    def keep_still(self: Attempts, task: int, why: str, **_: object) -> list[Effect]:
+        self._active.take(task)
         return []
 
-    monkeypatch.setattr(DagOwner, "_lose", keep_still)
+    monkeypatch.setattr(Attempts, "lose", keep_still)
 
-    assert "never ended" in str(caught()) or "open" in str(caught())
+    assert "is RUNNING, but should be" in str(caught())
 
 
 def test_checks_catch_results_accepted_from_stale_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,3 +103,9 @@ def test_checks_catch_members_that_do_not_refute_their_death(monkeypatch: pytest
     monkeypatch.setattr(Beliefs, "_refute", accept)
 
     assert "alive are" in str(caught())
+
+
+def test_checks_catch_a_transition_that_the_table_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_states, "_ALLOWED", task_states._ALLOWED - {(task_states.RUNNING, task_states.READY)})
+
+    assert "went from RUNNING to READY" in str(caught())

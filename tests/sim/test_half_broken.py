@@ -7,7 +7,9 @@ import pytest
 from meshflow.ids import NodeId
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED, Member, keeper_name
-from meshflow.protocol.records import Noted, State
+from meshflow.protocol.outcome_adapter import note_entry, read_outcome
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.records import State, TaskEnded
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
@@ -15,6 +17,11 @@ from meshflow.testing.sim.workloads import flat
 from meshflow.views.hindrances import hindered
 
 NO_FOLDER = "FileNotFoundError: [Errno 2] No such file or directory: '/data/a.h5'"
+
+
+def raised(text):
+    """As a node of version 0.3.0 reports an error."""
+    return read_outcome(TaskEnded(0, 1, State.FAILED, reason=text))
 
 
 def mesh(count=3):
@@ -49,15 +56,17 @@ def problems(cluster, nodes):
 
 def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_named():
     cluster, (*healthy, bad) = mesh()
-    cluster.nodes[bad].life.error = NO_FOLDER
+    cluster.nodes[bad].life.error = raised(NO_FOLDER)
     run = submit(cluster, 3000, Program(0.05))
     assert end_of(cluster, run) is State.COMPLETED
     assert starts(cluster)[bad] < 300
-    text = "node n3 on host3 has failed tasks 'load' that others complete, and gets no more in their run"
+    text = "node n3 on host3 has failed tasks 'load' that others complete, and is avoided"
     text = f"{text}: {NO_FOLDER}"
     assert problems(cluster, [*healthy, bad]) == [("failing_node", text)]
-    assert Noted(f"hosts: {text}") in [each for batch in log_of(cluster, f"{run}/main:1") for each in batch.entries]
-    cluster.nodes[bad].life.error = ""
+    assert note_entry(Note(Topic.HOSTS, text)) in [
+        each for batch in log_of(cluster, f"{run}/main:1") for each in batch.entries
+    ]
+    cluster.nodes[bad].life.error = None
     for _ in range(8):  # Each node owns one of them, most likely.
         assert end_of(cluster, submit(cluster, 12, Program(0.05))) is State.COMPLETED
     assert problems(cluster, [*healthy, bad]) == []
@@ -69,7 +78,7 @@ def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_
 def test_a_task_that_fails_anywhere_has_each_attempt_on_another_host_and_blames_none(error, retries, hosts):
     cluster, nodes = mesh()
     for node in nodes:
-        cluster.nodes[node].life.error = error
+        cluster.nodes[node].life.error = raised(error)
     assert end_of(cluster, submit(cluster, 1, Program(), retries=retries)) is State.FAILED
     assert ([*starts(cluster).values()], problems(cluster, nodes)) == ([1] * hosts, [])
 
@@ -78,7 +87,7 @@ def test_rows_find_the_only_host_that_has_their_files():
     cluster, (_, *bad) = mesh(4)
     run = submit(cluster, 40, Program(0.05))
     for node in bad:
-        cluster.nodes[node].life.error = NO_FOLDER
+        cluster.nodes[node].life.error = raised(NO_FOLDER)
     assert end_of(cluster, run) is State.COMPLETED
 
 
@@ -86,7 +95,7 @@ def test_second_opinion_does_not_hide_the_first_error():
     cluster, nodes = mesh(2)
     errors = NO_FOLDER, "StepFailed: exit code 127; its last lines:\nsh: 1: sortt: not found"
     for node, error in zip(nodes, errors, strict=True):
-        cluster.nodes[node].life.error = error
+        cluster.nodes[node].life.error = raised(error)
     run = submit(cluster, 1, Program())
     assert end_of(cluster, run) is State.FAILED
     assert all(text in cluster.record(run).reason for text in (NO_FOLDER, "sortt: not found", "(before, on n"))
@@ -96,7 +105,7 @@ def test_second_opinion_does_not_hide_the_first_error():
 def test_there_is_no_second_opinion_on_one_host_or_for_a_task_that_may_run_once(count, options):
     cluster, nodes = mesh(count)
     for node in nodes:
-        cluster.nodes[node].life.error = NO_FOLDER
+        cluster.nodes[node].life.error = raised(NO_FOLDER)
     assert end_of(cluster, submit(cluster, 1, Program(), **options)) is State.FAILED
     assert starts(cluster).total() == 1
 
@@ -111,7 +120,7 @@ def test_there_is_no_second_opinion_on_one_host_or_for_a_task_that_may_run_once(
 )
 def test_a_volume_that_is_not_mounted_or_a_missing_program_needs_no_retries(error):
     cluster, nodes = mesh()
-    cluster.nodes[nodes[0]].life.error = error
+    cluster.nodes[nodes[0]].life.error = raised(error)
     assert end_of(cluster, submit(cluster, 6, Program(0.2))) is State.COMPLETED
     assert starts(cluster)[nodes[0]]
 

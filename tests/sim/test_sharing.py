@@ -4,6 +4,7 @@ import pytest
 
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.records import State
+from meshflow.protocol.structs import replace
 from meshflow.testing.sim.checks import check_all
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.scenario import Scenario
@@ -25,6 +26,37 @@ def test_a_small_run_does_not_wait_for_a_large_one(nodes: int, duration_s: float
     small = [cluster.submit(*chain(2, 0.03)) for _ in range(4)]
     cluster.run(2.0, lambda: all(cluster.record(run).state is State.COMPLETED for run in small))
     assert [cluster.record(run).state for run in (large, *small)] == [State.RUNNING, *[State.COMPLETED] * 4]
+
+
+def submit(cluster, name, count, duration_s, priority=0, **options):
+    tasks = {f"t{number}": Program(duration_s) for number in range(count)}
+    dag = define("main", tasks, [], dict.fromkeys(tasks, options))
+    dag = replace(dag, spec=replace(dag.spec, priority=priority))
+    return cluster.submit(workflow(name, [dag]), [dag])
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("options", [{}, {"needs": "cpus=2"}, {"at_most_once": True}])
+@pytest.mark.parametrize(("name", "priority"), [("quick", 0), ("backlog", 1)])
+def test_another_workflow_or_a_higher_priority_does_not_wait_for_many_small_runs(nodes, options, name, priority):
+    cluster = mesh(nodes)
+    for _ in range(40 * nodes):
+        submit(cluster, "backlog", 1, 1.0, **options)
+    cluster.run(0.5)
+    quick = submit(cluster, name, 1, 0.01, priority, **options)
+    cluster.run(2.0)
+    assert cluster.record(quick).state is State.COMPLETED
+
+
+def test_a_higher_priority_takes_the_slots_from_the_runs_of_other_owners():
+    cluster = mesh(3)
+    for _ in range(12):
+        submit(cluster, "backlog", 50, 1.0)
+    cluster.run(0.5)
+    urgent = submit(cluster, "urgent", 200, 1.0, priority=1)
+    cluster.run(3.0)
+    running = [attempt.run for node in cluster.nodes for attempt, _, _ in cluster.status(node).running]
+    assert set(running) == {f"{urgent}/main:1"}
 
 
 def test_run_of_short_tasks_is_not_starved_by_run_of_long_tasks() -> None:

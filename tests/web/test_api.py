@@ -9,7 +9,6 @@ from starlette.testclient import TestClient
 
 from meshflow.client.client import Client
 from meshflow.config.config import Config
-from meshflow.core.dispatch.dispatch import permanent
 from meshflow.ids import RunId
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import State
@@ -77,7 +76,7 @@ def test_queues_name_the_runs_that_wait_for_them(page: TestClient) -> None:
 
 def test_tasks_that_no_guest_may_take_wait_on_their_own_queue() -> None:
     mesh = FakeMesh()
-    mesh.alice.waiting = {"gpu": 1, permanent("gpu"): 2}
+    mesh.alice.waiting = {"gpu": 1, "gpu (on nodes without a lifetime)": 2}  # As version 0.3.0 reports it.
     with Client(Config(), mesh=mesh.connect()) as client:
         queues = TestClient(application(client), base_url=HERE).get("/api/v1/queues").json()["items"]
     assert {each["id"]: each["waiting"] for each in queues if each["waiting"]} == {"gpu": 3}

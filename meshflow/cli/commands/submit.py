@@ -30,6 +30,7 @@ from meshflow.cli.submission import load_submission
 @environment_option
 @part_options
 @plan_options
+@click.option("--priority", type=int, default=0, metavar="N", help="Larger numbers get slots first; the default is 0.")
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
@@ -53,6 +54,7 @@ def submit(
     environment: str | None,
     dry_run: bool,
     adopt: bool,
+    priority: int,
     id: str | None,
     warm: bool,
     delay: str | None,
@@ -72,14 +74,9 @@ def submit(
     `meshflow cancel` cancels it.
     """
     from meshflow.session.runs.part import Part
-    from meshflow.session.runs.start_times import parse_delay, parse_time
 
-    if delay is not None and moment is not None:
-        raise click.UsageError("a run starts once: give --in or --at, not both")
     config, part = load_config(), Part.of(**asked)
-    at = None if moment is None else parse_time(moment, form=config.settings.cli.time_format, name="--at")
-    if delay is not None:
-        at = datetime.now(UTC) + parse_delay(delay)
+    at = _start_time(delay, moment, config.settings.cli.time_format)
     submission = load_submission(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
@@ -91,12 +88,36 @@ def submit(
     with open_client(config) as client:
         began_at = time.time()
         run = client.submit_packed(
-            submission, at=at, keep_going=keep_going, id=id, here=here, pool=pool, remake=remake, trace=trace, **asked
+            submission,
+            at=at,
+            keep_going=keep_going,
+            id=id,
+            here=here,
+            pool=pool,
+            priority=priority,
+            remake=remake,
+            trace=trace,
+            **asked,
         )
-        starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
-        summary = f"submitted {run.name}{starts}"
-        if id is not None and run.record.created_at < began_at:
-            summary = f"nothing was started: {run.name} was submitted with this id before"
-            if follow or wait:
-                hint(summary)
+        is_repeated = id is not None and run.record.created_at < began_at
+        summary = _summary(run.name, at, is_repeated=is_repeated)
+        if is_repeated and (follow or wait):
+            hint(summary)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
+
+
+def _start_time(delay: str | None, moment: str | None, time_format: str) -> datetime | None:
+    from meshflow.session.runs.start_times import parse_delay, parse_time
+
+    if delay is not None and moment is not None:
+        raise click.UsageError("a run starts once: give --in or --at, not both")
+    if delay is not None:
+        return datetime.now(UTC) + parse_delay(delay)
+    return None if moment is None else parse_time(moment, form=time_format, name="--at")
+
+
+def _summary(name: str, at: datetime | None, *, is_repeated: bool) -> str:
+    if is_repeated:
+        return f"nothing was started: {name} was submitted with this id before"
+    starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
+    return f"submitted {name}{starts}"

@@ -13,11 +13,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from meshflow.core.dispatch.restriction import Avoided
+from meshflow.core.dispatch.constraints import Avoided, Constraints, requirements
+from meshflow.core.dispatch.host_faults import History
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import Value
-from meshflow.protocol.resources import DURATION, amounts_of
 from meshflow.protocol.structs import Struct, field
 
 TARGET_S = 0.005
@@ -115,9 +115,9 @@ class Function(Struct):
         )
 
     @property
-    def avoids_guests(self) -> bool:
-        """Whether a call would fail if a guest cut it, and nobody knows how long it takes."""
-        return self.at_most_once and DURATION not in amounts_of(self.needs)
+    def requirements(self) -> Constraints:
+        """The constraints that follow from its options."""
+        return requirements(self.queue, self.needs, self.at_most_once)
 
 
 class LargeArguments(Protocol):
@@ -173,6 +173,7 @@ class Call(Struct, frozen=False, eq=False):
     """Whether the program has asked for its result. Any thread may set this."""
     failure_count: int = 0
     """The retries that it has used."""
+    history: History = ()
 
 
 class CallQueue(Struct, frozen=False):

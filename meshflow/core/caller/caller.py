@@ -23,11 +23,13 @@ from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults, HeldValue, too_large_error
 from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
+from meshflow.core.dispatch.host_faults import Blames, Failure, HostFaults
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.run.needs import MAX_RAISES, memory_advice, with_more_memory
-from meshflow.ids import NodeId, RunId, calls_of
+from meshflow.ids import NO_NODE, NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsNeeded
 from meshflow.protocol.client_messages import OpenCalls
@@ -50,13 +52,12 @@ from meshflow.protocol.messages import (
     Wanted,
     Work,
 )
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
-
-NOT_THERE = "NotThere"
-"""The name of the error with which the reason begins if a process has not found the client's socket."""
 
 _EPOCH = 1
 """The epoch of a client never changes, because no other client takes over its calls."""
@@ -68,9 +69,6 @@ _FIRST_REPORT_S = 0.03
 """The time until the first report of the open calls. The pauses then grow to `report_s`."""
 
 _MOST_REPORTED = 50
-
-_MAX_AVOIDED = 2
-"""A call avoids the hosts of so many of its last failures. Each set of hosts needs a queue."""
 
 _BLOB_BYTES = 128
 """The most that the name of a blob takes in a message."""
@@ -102,7 +100,8 @@ class Caller:
         self._settings = settings
         self._dispatcher = Dispatcher(DispatchSettings(), me, MAX_DEPTH + 1)
         self._active = ActiveAttempts(settings.lost_s)
-        self._waiting = WaitingCalls(self._run, self._dispatcher, settings)
+        self.faults = HostFaults(self._dispatcher, "call", self._nodes_running, Blames())
+        self._waiting = WaitingCalls(self._run, self._dispatcher, self.faults, settings)
         self.fits = self._waiting.fits
         self.lease_supply = LeaseSupply(self._waiting, address, control)
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
@@ -132,26 +131,26 @@ class Caller:
         return sum(map(len, list(self._batches.values()))) + self._leases.call_count, self._waiting.count
 
     @property
-    def unserved(self) -> dict[str, int]:
-        """The number of calls that wait on queues without any node, by queue."""
+    def unserved(self) -> dict[Constraints, int]:
+        """As `WaitingCalls.unserved`."""
         return self._waiting.unserved
 
     @property
-    def unmet(self) -> list[tuple[str, str]]:
-        """The queues and needs of the calls that fit no node."""
+    def unmet(self) -> list[Constraints]:
+        """The constraints of the calls with needs that fit no node."""
         return self._dispatcher.with_needs.unmet
 
     @property
-    def wanted(self) -> list[tuple[str, str]]:
-        """The queues and needs of all calls with needs that wait."""
-        return self._dispatcher.with_needs.wanted
+    def wanted(self) -> list[Constraints]:
+        """The constraints of all calls with needs that wait."""
+        return [constraints for constraints, _ in self._dispatcher.with_needs.lines()]
 
     # --- what the client wants ---
 
     def add(self, calls: Sequence[Call], code: bytes, *, may_forget: bool = True) -> None:
         """Send these calls, which all belong to one function. `code` is the pickled function. `may_forget`: the shell
         has handled all results that it has removed."""
-        if may_forget and not any(each.may_go_on for each in self.ended):
+        if may_forget and not any(each.may_go_on or self._dispatcher.has_hosts for each in self.ended):
             self._waiting.forget_idle()
         self._waiting.add(calls, code)
 
@@ -178,19 +177,43 @@ class Caller:
         self._waiting.requeue(calls)
         return True
 
-    def retry(self, node: NodeId, call: Call, now: float) -> bool:
-        """A call has failed on a node; empty: in a lease. Returns whether it waits for another attempt."""
+    def retry(self, node: NodeId, call: Call, outcome: Outcome, now: float) -> bool:
+        """A call has failed on a node; empty: in a lease. Returns whether it waits for another attempt, because the
+        node is the likely cause, or because the call has retries left."""
         function, repeats = call.function, call.function.repeats
-        if repeats is None or call.failure_count >= repeats.count or call.is_cancelled:
+        is_missing_package = outcome.cause is Cause.MISSING_PACKAGE and not function.at_most_once
+        if (is_missing_package or outcome.cause is Cause.UNLOADABLE) and self.hand_back(node, (call,), outcome.summary):
+            return True
+        if call.is_cancelled:
             return False
-        node = node or next((each.id for each in self._members if self.lease_supply.is_local(each)), node)
-        host = self._dispatcher.host(node) or node
-        earlier = [name for name, _ in function.avoided if name != host]
-        hosts = [*earlier, host][-_MAX_AVOIDED:]  # The later the failure, the higher the penalty.
-        call.function = replace(function, avoided=tuple([(name, rank) for rank, name in enumerate(hosts, 1)]))
-        call.batch, call.failure_count = 0, call.failure_count + 1
-        self._waiting.add_at(now + repeats.delay_s(call.failure_count), call, self._waiting.line(function).code)
+        node, constraints = node or self._local_node(), self._waiting.constraints(function)._replace(avoided=())
+        candidates = [] if function.at_most_once else self._dispatcher.healthy_nodes(constraints)
+        failure = Failure.of(node, self._dispatcher.host(node), outcome)
+        call.history = self.faults.failed(function.name, call.history, failure, candidates, now)
+        if call.history[-1].is_excused:
+            retry_at = now
+        elif repeats is not None and call.failure_count < repeats.count:
+            call.failure_count += 1
+            retry_at = now + repeats.delay_s(call.failure_count)
+        else:
+            return False
+        call.function, call.batch = replace(function, avoided=self.faults.avoided(function.name, call.history)), 0
+        self._waiting.add_at(retry_at, call, self._waiting.line(function).code)
         return True
+
+    def succeeded(self, node: NodeId, call: Call, now: float) -> None:
+        """A call has returned on a node; empty: in a lease. Of successive calls of a batch, the first is enough."""
+        if self._dispatcher.has_hosts:
+            self.faults.completed(call.function.name, node or self._local_node(), call.history, now)
+
+    def _local_node(self) -> NodeId:
+        return next((each.id for each in self._members if self.lease_supply.is_local(each)), NO_NODE)
+
+    def _nodes_running(self, name: str) -> list[NodeId]:
+        if any(function.name == name and not function.avoided for function in self._waiting.counts()):
+            return [*self._dispatcher.members]  # A lease may fail before other nodes have asked for the waiting calls.
+        numbers = [number for number, calls in self._batches.items() if calls[0].function.name == name]
+        return [self._active.get(number)[1] for number in (*numbers, *self._leases)]
 
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
         """Remove waiting calls, and end running ones that were sent separately; they do not appear in `ended`. A
@@ -247,18 +270,20 @@ class Caller:
         started = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
             self._waiting.requeue(started)
-        elif not started and (report.reason.startswith(NOT_THERE) or report.is_unloadable):
+        elif not started and read_outcome(report).cause in (Cause.CLIENT_UNREACHABLE, Cause.UNLOADABLE):
             self.lease_supply.mark_unreachable(node)
         else:
             self._fail(node, started, report)
 
     def _fail(self, node: NodeId, calls: tuple[Call, ...], report: Finished) -> None:
         """One of these calls has ended its process. To find out which one, each is sent separately."""
-        if len(calls) == 1 and report.is_out_of_memory:
+        outcome = read_outcome(report)
+        if len(calls) == 1 and outcome.cause is Cause.OUT_OF_MEMORY:
             self._raise_memory(calls[0], report)
             return
         if len(calls) == 1:
-            self.ended.append(CallResults(calls, reason=report.reason or f"it ended {report.state.value}", node=node))
+            reason = outcome.text or f"it ended {report.state.value}"
+            self.ended.append(CallResults(calls, reason=reason, node=node, outcome=outcome))
             return
         for call in calls:
             call.is_alone = True
@@ -358,7 +383,9 @@ class Caller:
             line.note_duration(work_s, len(calls))
             held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
             self.ended.append(CallResults(calls, report.value.inline, held=held, node=sender))
-        elif not (report.is_unloadable and self.hand_back(sender, calls, report.reason)):
+            return
+        outcome = read_outcome(report)
+        if not (outcome.cause is Cause.UNLOADABLE and self.hand_back(sender, calls, outcome.summary)):
             self._fail(sender, calls, report)
 
     def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool) -> list[Effect]:
@@ -377,7 +404,7 @@ class Caller:
             calls = self._batches.get(attempt.task, ()) if self._active.is_current(attempt, node) else ()
             if not calls or calls[0].function.at_most_once or any(call.loss_count for call in calls):
                 continue
-            able = self._dispatcher.able(calls[0].function.queue, calls[0].function.needs)
+            able = self._dispatcher.match(calls[0].function.requirements).nodes
             if able and node not in able:
                 self._lose(self._take(attempt.task), f"its node {NO_DISK}")
 
@@ -404,13 +431,15 @@ class Caller:
     def flush(self, now: float) -> list[Effect | SendCalls | EndLease]:
         """Send all calls for which there is room. Must be called after each batch of input, and at `deadline`."""
         self._waiting.add_due(now)
+        if self.faults.excluded:
+            self.faults.readmit(now)
         effects: list[Effect | SendCalls | EndLease] = [*self.lease_supply.flush(now)]
         if self._leases.early_results:
             self.ended += [CallResults(calls, results=results) for calls, results in self._leases.early_results]
             self._leases.early_results.clear()
         if self._waiting.may_want_places or now >= self._dispatcher.deadline():
             effects += self._dispatch(now)
-        if self.fits.is_restricted and not self.is_idle:
+        if self.fits.revision and not self.is_idle:
             effects += self.fits.flush(now)
         if now >= self._ask_at():
             self._asked_at = now
@@ -445,17 +474,17 @@ class Caller:
         return [*self._leases.open_calls(), *(call for calls in self._batches.values() for call in calls)]
 
     def _open_calls(self) -> tuple[OpenCalls, ...]:
-        sent, waiting = (
-            Counter(self._kind(call.function) for call in self._out_calls()),
-            Counter[tuple[str, str, str]](),
-        )
+        sent = Counter((call.function.name, call.function.requirements) for call in self._out_calls())
+        waiting = Counter[tuple[str, Constraints]]()
         for function, count in self._waiting.counts().items():
-            waiting[self._kind(function)] += count
-        most = (sent + waiting).most_common(_MOST_REPORTED)
-        return tuple([OpenCalls(self._run, *key[:2], sent[key], waiting[key], key[2]) for key, _ in most])
-
-    def _kind(self, function: Function) -> tuple[str, str, str]:
-        return function.name, self._waiting.queue_of(function), function.needs
+            waiting[function.name, function.requirements] += count
+        found = []
+        for key, _ in (sent + waiting).most_common(_MOST_REPORTED):
+            (name, where), counts = key, (sent[key], waiting[key])
+            found.append(
+                OpenCalls(self._run, name, where.queue_option, *counts, where.needs, where.needs_permanent_node)
+            )
+        return tuple(found)
 
     def _dispatch(self, now: float) -> list[Effect]:
         """Send calls to nodes, and tell them how many calls wait."""
@@ -470,10 +499,10 @@ class Caller:
         for to, call in self._waiting.upcoming():
             if values := [each.reference.sent_to(to) for each in call.inputs if to not in each.reference.nodes]:
                 effects.append(Send(to, BlobsNeeded(self._run, tuple(values))))
-        for to, queues in self._dispatcher.offers(now):
-            if to in self._seen or any(queues.values()):  # after a goodbye, a node needs no message that no calls wait
+        for to, offer in self._dispatcher.offers(now):
+            if to in self._seen or any(offer.queues.values()):  # after a goodbye, a node need not hear that none wait
                 self._seen.setdefault(to, 0)
-                effects.append(Send(to, Offer(queues, is_caller=True)))
+                effects.append(Send(to, Offer(offer.queues, is_caller=True)))
         if self._dispatcher.with_needs.is_active:
             for to, wants in self._dispatcher.with_needs.wants(now):
                 self._seen.setdefault(to, 0)
@@ -483,8 +512,10 @@ class Caller:
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         own_at = min(self._ask_at(), self._report_at, self._waiting.due_at)
-        if self.fits.is_restricted and not self.is_idle:
+        if self.fits.revision and not self.is_idle:
             own_at = min(own_at, self.fits.deadline())
+        if self.faults.excluded:
+            own_at = min(own_at, self.faults.deadline())
         return min(self._dispatcher.deadline(), self._leases.deadline(), own_at)
 
     def _ask_at(self) -> float:
@@ -501,7 +532,7 @@ class Caller:
             function = calls_queue.function
             attempt = Attempt(self._run, number, 1, _EPOCH)
             name, queue, profile = function.name, function.queue, function.profile
-            refused = self.fits.refused_grade((queue, function.needs), profile, to)
+            refused = self.fits.refused_grade(function.requirements, profile, to)
             if self.lease_supply.may_serve(to, function):
                 self._leases.request(number, to, function.lane)
                 self._active.put(attempt, to, now)

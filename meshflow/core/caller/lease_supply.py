@@ -48,7 +48,7 @@ class LeaseSupply:
 
     def may_serve(self, node: NodeId, function: Function) -> bool:
         """Whether a process of that node may perform calls of the function for this client."""
-        return node in self._local and not function.is_alone
+        return node in self._local and self._calls.may_lease(function)
 
     def answered(self, lease: int, packet: int, seconds: float, now: float) -> tuple[tuple[Call, ...], int]:
         """A process has performed the calls of a packet in this number of seconds. Returns these calls, and how many of

@@ -3,6 +3,7 @@
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
@@ -22,6 +23,8 @@ class CallResults(Struct):
     """The result after those in `value`."""
     node: NodeId = NO_NODE
     """The node that has made the calls, if it is known."""
+    outcome: Outcome | None = None
+    """With `reason`: how the attempt on that node has ended. None: the call must not be made again."""
 
     @property
     def may_go_on(self) -> bool:

@@ -15,8 +15,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
-from meshflow.core.dispatch.dispatch import Dispatcher, permanent
+from meshflow.core.dispatch.constraints import Constraints
+from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
+from meshflow.core.dispatch.host_faults import HostFaults
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
@@ -33,10 +35,12 @@ _MAX_IDLE_BYTES = 1024 * 1024
 class WaitingCalls:
     """The waiting calls of a client. `run` names the client in the dispatcher's queue."""
 
-    def __init__(self, run: RunId, dispatcher: Dispatcher, settings: CallerSettings) -> None:
+    def __init__(self, run: RunId, dispatcher: Dispatcher, faults: HostFaults, settings: CallerSettings) -> None:
         self.slots: Mapping[str, int] = {}
         """For each queue, the slots of the nodes that serve it and accept work."""
         self.fits = Fits(run, dispatcher)
+        self._faults = faults
+        self._placement_revision = 0
         self._run = run
         self._dispatcher = dispatcher
         self._settings = settings
@@ -76,18 +80,26 @@ class WaitingCalls:
         return not self.is_empty or bool(self._turns.queues or self._in_line.queues)
 
     @property
-    def unserved(self) -> dict[str, int]:
-        """The number of calls that wait on queues without any node, by queue."""
-        counts: dict[str, int] = {}
+    def unserved(self) -> dict[Constraints, int]:
+        """The number of calls for whose queue there is no node, by their constraints without needs."""
+        counts: dict[Constraints, int] = {}
         for function in dict.fromkeys(line.function for line in self._places.values()):
-            if (queue := self.queue_of(function)) not in self.slots:
-                counts[queue] = counts.get(queue, 0) + len(self._lines[function].waiting)
+            constraints = function.requirements._replace(needs="")
+            if not self._dispatcher.match(constraints).nodes:
+                counts[constraints] = counts.get(constraints, 0) + len(self._lines[function].waiting)
         return counts
 
-    def queue_of(self, function: Function) -> str:
-        """The queue on which the calls of a function wait, as people and pools see it."""
-        is_permanent = self._dispatcher.expects_guests and function.avoids_guests
-        return permanent(function.queue) if is_permanent else function.queue
+    def constraints(self, function: Function) -> Constraints:
+        """Where the calls of a function may run now."""
+        if not (self.fits.revision or self._faults.excluded or function.avoided):
+            return function.requirements
+        packages = self.fits.packages(function.profile, function.digest)
+        avoided = function.avoided or self._faults.avoided(function.name)
+        return function.requirements._replace(packages=packages, avoided=avoided)
+
+    def may_lease(self, function: Function) -> bool:
+        """Whether leases may take the calls of a function. Leases bypass the dispatcher, and so all constraints."""
+        return not function.is_alone and not (self._faults.excluded and self._faults.excluded_from(function.name))
 
     def line(self, function: Function) -> CallQueue:
         """The line of a function with waiting or running calls."""
@@ -167,7 +179,7 @@ class WaitingCalls:
         """The line from which a lease must take the next calls of a queue; None if there are none."""
         while queue in self._turns.queues:
             line = self._lines[self._turns.first(queue)]
-            if line.waiting:
+            if line.waiting and (not self._faults.excluded or self.may_lease(line.function)):
                 return line
             self._turns.leave(line.function)
         return None
@@ -189,32 +201,29 @@ class WaitingCalls:
         """Update the living members."""
         slots: dict[str, int] = {}
         for member in members:
-            queues = member.queues if member.is_guest else (*member.queues, *map(permanent, member.queues))
-            for queue in () if member.is_draining else queues:
+            for queue in () if member.is_draining else member.queues:
                 count = slots.get(queue, 0) + member.slots
                 slots[queue] = min(count, self._settings.max_out or count)
         self.slots = slots
-        expected_guests = self._dispatcher.expects_guests
         self._dispatcher.set_members(members)
-        if self._dispatcher.expects_guests != expected_guests:
-            self._drop_places()
 
-    def _drop_places(self) -> None:
-        for line in [line for line in self._lines.values() if line.places]:
+    def _requeue_all(self) -> None:
+        """The constraints of waiting calls have changed."""
+        for line in [line for line in self._lines.values() if line.places or line.waiting]:
             self._set_places(line, 0)
             self._touch(line.function)
 
     def hand_back(self, node: NodeId, function: Function, reason: str) -> bool:
         """As `Fits.hand_back`."""
-        line = self.queue_of(function), function.needs
+        line = function.requirements
         return function in self._lines and self.fits.hand_back(node, line, function.digest, reason, function.profile)
 
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
         `idle_counts`: the number of idle leases, by queue."""
-        if self.fits.has_changed:
-            self.fits.has_changed = False
-            self._drop_places()
+        if self._placement_revision != self.fits.revision + self._faults.revision:
+            self._placement_revision = self.fits.revision + self._faults.revision
+            self._requeue_all()
         before, self._idle_counts = self._idle_counts, idle_counts
         if idle_counts != before:  # Calls that waited for a lease need places if it has other work now, or is gone.
             for queue in self._turns.queues:
@@ -250,7 +259,9 @@ class WaitingCalls:
         if not line.waiting:
             return 0
         wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
-        return wanted if line.function.is_alone else max(0, wanted - self._idle_counts.get(line.function.lane, 0))
+        return (
+            max(0, wanted - self._idle_counts.get(line.function.lane, 0)) if self.may_lease(line.function) else wanted
+        )
 
     def take_place(self, number: int) -> CallQueue:
         """Remove a place that has its turn, and return the line to which it belonged."""
@@ -268,14 +279,11 @@ class WaitingCalls:
 
     def _set_places(self, line: CallQueue, count: int) -> None:
         function = line.function
-        queue = self.queue_of(function)
-        if self.fits.is_restricted or function.avoided:
-            queue = self.fits.queue(queue, function.profile, function.digest, function.avoided)
         while len(line.places) < count:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
-            place = queue, function.priority if function.needs else function.rank, function.home, function.needs
+            place = self.constraints(function), function.priority if function.needs else function.rank, function.home
             home_bytes = function.home_bytes or (PLANNED if function.home else 0)
             self._dispatcher.push_tasks(
                 self._run, (self._last_number,), *place, home_bytes=home_bytes, is_first=function.has_references

@@ -26,7 +26,7 @@ class Deadlines(Generic[Key]):
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __contains__(self, key: Key) -> bool:
+    def __contains__(self, key: object) -> bool:
         return key in self._entries
 
     def set(self, key: Key, at: float) -> None:

@@ -6,7 +6,7 @@ waiting job and credit, it sends the job at once. Without credit, it sends offer
 not been told yet. Jobs with needs take no credit: see `needs_queue.py`.
 
 Invariants:
-1. A node gets no more jobs than it has granted, and only jobs of its queues.
+1. A node gets no more jobs than it has granted, and only jobs whose constraints it matches (`constraints.py`).
 2. The number of messages for a job is limited in a mesh of any size: `fanout` offers for each job, and the same number
    again after pauses that double, as long as jobs wait. The nodes take turns, and each owner starts with a different
    one.
@@ -15,25 +15,29 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
-6. An ailing node gets only jobs that no other node can take. If most nodes have the same ailment, the cause is a
-   common one, and it does not count.
+6. Jobs with equal constraints wait in one *line*. Of the lines that a node matches, the one with the highest priority
+   goes first, and then the one whose workflow uses the fewest slots.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
 """
 
 import math
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Protocol
 
+from meshflow.core.dispatch.constraints import Constraints, Match, match
+from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
-from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
-from meshflow.core.dispatch.restriction import Grades, best_of, restricted, unrestricted
+from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member, Status, common_ailment
+from meshflow.protocol.messages import Offer
 from meshflow.protocol.resources import DURATION, total_of
-from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.waits import PassedOver
 
 _MAX_CODES_KNOWN = 4096
 """The number of digests that are remembered for each node. When there are more, all are forgotten and the code is sent
@@ -43,18 +47,11 @@ again, which costs bytes but does no harm."""
 _MIN_CANDIDATES = 16
 """The number of nodes that are checked for an offer, even if only one is needed."""
 
+_MAX_MATCHES = 1024
+"""The number of constraints whose nodes are cached."""
 
-_PERMANENT = " (on nodes without a lifetime)"
-
-
-def permanent(queue: str) -> str:
-    """The queue that those nodes of `queue` serve which are no guests."""
-    return queue + _PERMANENT
-
-
-def plain_queue(name: str) -> str:
-    """The opposite of `permanent`."""
-    return name.removesuffix(_PERMANENT)
+_MAX_LISTED = 256
+"""The most tasks that a `PassedOver` names."""
 
 
 class DispatchSettings(Struct):
@@ -89,11 +86,13 @@ class _Peer(Struct, frozen=False):
         return self.granted - self.sent
 
 
-class _QueueState(Struct, frozen=False):
-    """A queue with jobs, and the nodes that got an offer for it."""
+class _Line(Struct, frozen=False):
+    """The jobs with equal constraints, and the nodes that got an offer for them."""
 
     pause_s: float
-    jobs: JobQueue = field(default_factory=JobQueue)
+    jobs: JobQueue
+    nodes: dict[NodeId, None]
+    """The nodes that match the constraints."""
     new_count: int = 0
     """The number of new jobs since the last round of offers."""
     offered_at: float = -math.inf
@@ -107,23 +106,11 @@ class _QueueState(Struct, frozen=False):
         """The time of the next offers."""
         return -math.inf if self.owed else self.offered_at + (spread_s if self.new_count else self.pause_s)
 
-
-def _with_permanent_queues(member: Member) -> Member:
-    return member if member.is_guest else replace(member, queues=(*member.queues, *map(permanent, member.queues)))
-
-
-def _sparing_ailing(members: Sequence[Member]) -> Sequence[Member]:
-    served = {queue: None for each in members if not (each.ailment or each.is_draining) for queue in each.queues}
-    return [
-        replace(each, queues=tuple([queue for queue in each.queues if queue not in served])) if each.ailment else each
-        for each in members
-    ]
-
-
-def _with_restricted_queue(members: Sequence[Member], name: str, grades: Grades) -> list[Member]:
-    serving = [member for member in members if unrestricted(name) in member.queues and not member.is_draining]
-    best = {member.id: None for member in best_of(serving, grades)}
-    return [replace(each, queues=(*each.queues, name)) if each.id in best else each for each in members]
+    @property
+    def share(self) -> int:
+        """The number of jobs for each node, rounded up. A node may take this many beyond its free slots without leaving
+        another node idle."""
+        return -(-len(self.jobs) // max(1, len(self.nodes)))
 
 
 class Allotment(Struct):
@@ -137,6 +124,8 @@ class Allotment(Struct):
     """What the node has booked for each job; empty: it has granted credit."""
     forfeited: int | None = None
     """The credit that is given up (invariant 5); None: the node keeps it."""
+    priority: int = 0
+    """The highest priority in the backlog."""
 
 
 class Running(Protocol):
@@ -154,7 +143,6 @@ class _Round(Struct):
     """One call of `assign`."""
 
     now: float
-    load: Load
     runs: Mapping[RunId, Running]
     jobs: dict[NodeId, list[Waiting]] = field(default_factory=dict)
     forfeited: dict[NodeId, int] = field(default_factory=dict)
@@ -164,14 +152,13 @@ class Dispatcher:
     """All jobs that wait at the owner `me`, for any of its dag runs. Plain jobs have `ranks` priorities for each
     one of the others."""
 
-    def __init__(self, settings: DispatchSettings, me: NodeId, ranks: int = 1) -> None:
+    def __init__(self, settings: DispatchSettings, me: NodeId, ranks: int = 1, shares: FairShare | None = None) -> None:
         self.settings = settings
-        self.with_needs = NeedsQueue(me, self._plain_order)
+        self.shares = shares or FairShare()
+        self.with_needs = NeedsQueue(me, self.shares, self._plain_order)
         self._ranks = ranks
         self.guests: dict[NodeId, None] = {}
         """The members with a lifetime, from the one that ends first."""
-        self.expects_guests = False
-        """Whether there are guests, or pools that start some."""
         self.has_hosts = False
         """Whether the members are on several hosts, so that it takes time to move a value."""
         self._me = me
@@ -179,139 +166,140 @@ class Dispatcher:
         """When a node gets a job that it has left to its home so far."""
         self._moved: dict[tuple[JobQueue, RunId], None] = {}
         """The queues and runs whose jobs have come or gone since the last `upcoming`."""
-        self._queues: dict[NodeId, tuple[str, ...]] = {}
-        """The queues of each member."""
-        self._members: Sequence[Member] = ()
-        self._records: dict[NodeId, Member] = {}
+        self.members: dict[NodeId, Member] = {}
+        """The living members."""
         self._has_common_ailment = False
-        self._restricted = self.with_needs.grades
-        self._serving: dict[str, list[NodeId]] = {}
-        """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
+        self._matches: dict[Constraints, Match] = {}
         self._turns: dict[str, int] = {}
-        self._lines: dict[str, _QueueState] = {}
+        """By queue, the position of the next node for an offer."""
+        self._lines: dict[Constraints, _Line] = {}
         self._peers: dict[NodeId, _Peer] = {}
         """Members that have sent their totals, or have received something."""
         self._with_credit: dict[NodeId, None] = {}
-        self._emptied: dict[str, _QueueState] = {}
-        """Queues without waiting jobs, if some nodes with an offer do not know this yet."""
+        self._emptied: dict[Constraints, _Line] = {}
+        """Lines without waiting jobs, if some nodes with an offer do not know this yet."""
 
     @property
-    def members(self) -> Container[NodeId]:
-        """The living members."""
-        return self._queues
+    def is_active(self) -> bool:
+        """Whether jobs wait, or nodes must still be told that none do."""
+        return bool(self._lines or self._emptied or self._moved) or self.with_needs.is_active
+
+    def lines(self) -> Iterator[tuple[Constraints, JobQueue]]:
+        """All waiting jobs, with their constraints."""
+        yield from ((constraints, line.jobs) for constraints, line in self._lines.items())
+        yield from self.with_needs.lines()
 
     @property
     def waiting(self) -> dict[str, int]:
         """The number of waiting jobs by queue. Queues without jobs are left out."""
-        counts = self.with_needs.waiting
-        for name, line in self._lines.items():
-            counts[unrestricted(name)] = counts.get(unrestricted(name), 0) + len(line.jobs)
-        return counts
+        return self._count_by_queue(lambda _: True)
 
     @property
-    def demand_lines(self) -> tuple[tuple[str, str, int], ...]:
-        """The waiting jobs as queue, needs and number, for pools. Those that no guest may get have another queue."""
-        plain = [(unrestricted(name), "", len(line.jobs)) for name, line in self._lines.items()]
-        return (*plain, *self.with_needs.demand_lines)
+    def waiting_for_permanent(self) -> dict[str, int]:
+        """The part of `waiting` that no node with a lifetime may run."""
+        return self._count_by_queue(lambda constraints: constraints.needs_permanent_node)
 
-    def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
-        lines = [self._lines[name].jobs for name in queues if name in self._lines]
+    def _count_by_queue(self, is_counted: Callable[[Constraints], bool]) -> dict[str, int]:
+        counts = Counter[str]()
+        for constraints, jobs in self.lines():
+            if is_counted(constraints):
+                counts[constraints.queue_option] += len(jobs)
+        return dict(counts)
+
+    @property
+    def demand_lines(self) -> list[tuple[str, str, int]]:
+        """The waiting jobs that the nodes of a pool could run, as queue, needs and number."""
+        counts = [*((each, len(line.jobs)) for each, line in self._lines.items()), *self.with_needs.demand_lines]
+        return [(each.queue_option, each.needs, count) for each, count in counts if not each.needs_permanent_node]
+
+    def passed_over(self) -> dict[RunId, list[PassedOver]]:
+        """By dag run, the nodes that could run waiting jobs, but are worse than other nodes."""
+        found: dict[RunId, list[PassedOver]] = {}
+        has_unhealthy = any(member.ailment for member in self.members.values())
+        for constraints, jobs in self.lines():
+            if not (has_unhealthy or constraints.packages or constraints.avoided):
+                continue
+            differences = constraints.packages.differences if constraints.packages else {}
+            nodes = tuple(
+                (self.name(node), int(mismatch), differences.get(node, ""))
+                for node, mismatch in self.match(constraints).mismatches.items()
+                if mismatch.is_preference
+            )
+            for run, count in jobs.counts.items() if nodes else ():
+                tasks = jobs.tasks_of(run) if count <= _MAX_LISTED else []
+                found.setdefault(run, []).append(PassedOver(constraints.queue_option, tuple(tasks), nodes))
+        return {run: each[:_MAX_LISTED] for run, each in found.items()}
+
+    def _plain_order(self, node: NodeId, run: RunId) -> Order | None:
+        lines = [line.jobs for line in self._lines.values() if node in line.nodes]
         orders = [Order(jobs.priority // self._ranks, *jobs.urgency(run)) for jobs in lines if len(jobs)]
         return max(orders, key=lambda order: (*order[:2], order.rank or 0.0), default=None)
 
     def set_members(self, members: Sequence[Member]) -> None:
-        """Update the living members and their queues. Peers that are gone lose their credit."""
-        self._members, self._records = members, {member.id: member for member in members}
+        """Update the living members. Peers that are gone lose their credit."""
+        self.members = {member.id: member for member in members}
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
-        self.expects_guests = bool(guests) or any(member.pools for member in members)
-        ailing_count = sum(bool(member.ailment) for member in members)
-        common = common_ailment(members)
-        self._has_common_ailment = bool(common)
-        if common:
-            members = [replace(member, ailment="") if member.ailment == common else member for member in members]
-        if self.expects_guests or any(_PERMANENT in name for name in self.waiting):
-            members = [_with_permanent_queues(member) for member in members]
-        given, members = members, _sparing_ailing(members) if ailing_count else members
-        for name, grades in self._restricted.items():
-            self._restricted[name] = grades.among(self._records)
-            members = _with_restricted_queue(members, name, self._restricted[name])
-        self.with_needs.set_members([old if old.ailment else new for old, new in zip(given, members, strict=True)])
-        before = self._queues
-        self._queues = {member.id: () if member.is_draining else member.queues for member in members}
+        self._has_common_ailment = bool(common_ailment(members))
         self.has_hosts = len({member.host for member in members if member.slots}) > 1
-        self._serving = {}
-        for member, queues in self._queues.items():
-            for queue in queues:
-                self._serving.setdefault(queue, []).append(member)
-        for gone in [peer for peer in self._peers if peer not in self._queues]:
+        for gone in [peer for peer in self._peers if peer not in self.members]:
             del self._peers[gone]
             self._with_credit.pop(gone, None)
-        for name, line in self._lines.items():
-            line.notified_at = {peer: at for peer, at in line.notified_at.items() if peer in self._queues}
-            serving = self._serving.get(name, ())
-            line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
+        self.rematch()
 
-    def restrict(self, queue: str, key: str, grades: Grades) -> str:
-        """The name of a queue that only those nodes of `queue` serve which have the best of these `grades`, now and
-        after any change of the members. The same `key` gives the same queue."""
-        name = restricted(queue, key)
-        self._restricted[name] = grades
-        self.set_members(self._members)
-        return name
+    def rematch(self) -> None:
+        """Match all waiting jobs again, because the members or the grades of their packages have changed."""
+        self._matches = {}
+        self.with_needs.set_members([*self.members.values()])
+        for constraints, line in (*self._lines.items(), *self._emptied.items()):
+            before, line.nodes = line.nodes, self.match(constraints).nodes
+            line.notified_at = {peer: at for peer, at in line.notified_at.items() if peer in self.members}
+            line.owed = {peer: None for peer in line.nodes if peer in line.owed or peer not in before}
 
-    def release(self, queues: Iterable[str]) -> None:
-        """These restricted queues are no longer needed."""
-        for name in queues:
-            del self._restricted[name]
-            self._turns.pop(name, None)
-            self.set_members(self._members)
-
-    def able(self, queue: str, needs: str) -> Sequence[NodeId]:
-        """The nodes that take jobs of this queue with these needs."""
-        return [member.id for member in self.with_needs.able(queue, needs)] if needs else self.serving(queue)
+    def match(self, constraints: Constraints) -> Match:
+        """The members that may run a job with these constraints."""
+        if (found := self._matches.get(constraints)) is None:
+            if len(self._matches) >= _MAX_MATCHES:
+                self._matches = {}
+            found = self._matches[constraints] = match(constraints, [*self.members.values()])
+        return found
 
     def name(self, member: NodeId) -> str:
         """The name of a node."""
-        return self._records[member].name if member in self._records else member
+        return self.members[member].name if member in self.members else member
 
     def is_member(self, member: NodeId) -> bool:
         """Whether a node is among the living ones."""
-        return member in self._records
+        return member in self.members
 
     def is_leaving(self, member: NodeId) -> bool:
         """Whether a node is draining, or gone."""
-        return member not in self._records or self._records[member].is_draining
+        return member not in self.members or self.members[member].is_draining
 
-    def is_well(self, member: NodeId) -> bool:
-        """Whether a node is alive and has no ailment, and there is no common one (invariant 6)."""
-        record = self._records.get(member)
-        return record is not None and record.status is Status.ALIVE and not (record.ailment or self._has_common_ailment)
+    def healthy_nodes(self, constraints: Constraints) -> list[NodeId]:
+        """The matching nodes that are neither suspected nor unhealthy; none if most nodes have the same problem."""
+        members = [] if self._has_common_ailment else [self.members[node] for node in self.match(constraints).nodes]
+        return [member.id for member in members if member.status is Status.ALIVE and not member.ailment]
 
     def ailing(self, ailment: str) -> list[NodeId]:
         """The nodes with this ailment."""
-        return [node for node, record in self._records.items() if record.ailment == ailment]
+        return [node for node, record in self.members.items() if record.ailment == ailment]
 
     def host(self, member: NodeId) -> str:
         """The host of a node; empty: it is gone."""
-        return self._records[member].host if member in self._records else ""
-
-    def serving(self, queue: str) -> Sequence[NodeId]:
-        """The nodes that take jobs of this queue."""
-        return self._serving.get(queue, ())
+        return self.members[member].host if member in self.members else ""
 
     def slots(self, member: NodeId) -> int:
         """The number of tasks that a node runs at the same time."""
-        return self._records[member].slots if member in self._records else 1
+        return self.members[member].slots if member in self.members else 1
 
     def push_tasks(
         self,
         run: RunId,
         tasks: Sequence[int],
-        queue: str,
+        constraints: Constraints,
         priority: int,
         home: NodeId = NO_NODE,
-        needs: str = "",
         *,
         home_bytes: int = 0,
         is_first: bool = False,
@@ -320,11 +308,12 @@ class Dispatcher:
         """Add tasks of one run that wait for slots. They run best at their `home`, which has `home_bytes` of the large
         inputs of each. Without a home, these bytes are on no node. `is_first`: they go before the run's other tasks of
         this priority."""
-        home = home if queue in self._queues.get(home, ()) else NO_NODE
-        if needs:
-            jobs = self.with_needs.line_for(run, tasks, queue, priority, needs)
+        if home and home not in self.match(constraints._replace(needs="")).nodes:
+            home = NO_NODE
+        if constraints.needs:
+            jobs = self.with_needs.line_for(run, tasks, constraints, priority)
         else:
-            jobs = self._line_for(queue, len(tasks)).jobs
+            jobs = self._line_for(constraints, len(tasks), priority // self._ranks).jobs
         jobs.push_tasks(run, tasks, priority, home, home_bytes * self.has_hosts, is_first=is_first, ranks=ranks)
         if self.has_hosts:
             self._moved[jobs, run] = None
@@ -340,13 +329,16 @@ class Dispatcher:
         their slots work. Each is returned once. Must be called after `assign`."""
         moved, self._moved = self._moved, {}
         found = [each for jobs, run in moved for each in jobs.upcoming(run, self.slots)]
-        return [(node, job) for node, job in found if node in self._records]
+        return [(node, job) for node, job in found if node in self.members]
 
-    def _line_for(self, queue: str, new_count: int) -> _QueueState:
-        line = self._lines.get(queue)
+    def _line_for(self, constraints: Constraints, new_count: int, priority: int) -> _Line:
+        line = self._lines.get(constraints) or self._emptied.pop(constraints, None)
         if line is None:
-            line = self._emptied.pop(queue, None) or _QueueState(self.settings.spread_s)
-            self._lines[queue] = line
+            jobs = JobQueue(self.shares, constraints.queue_option)
+            line = _Line(self.settings.spread_s, jobs, self.match(constraints).nodes)
+        elif line.notified_at and len(line.jobs) and priority > line.jobs.priority // self._ranks:
+            line.notified_at = dict.fromkeys(line.notified_at, -math.inf)  # The earlier offers are outdated.
+        self._lines[constraints] = line
         line.new_count += new_count
         return line
 
@@ -354,20 +346,20 @@ class Dispatcher:
         """The job no longer waits."""
         if self.with_needs.is_active:
             self.with_needs.remove(job)
-        for name, line in self._lines.items():
+        for constraints, line in self._lines.items():
             if job in line.jobs:
                 line.jobs.remove(job)
                 if not len(line.jobs):
-                    self._close(name)
+                    self._close(constraints)
                 return
 
     def drop_blocks(self, run: RunId) -> None:
         """No task of the run waits any more. `remove` only finds those at the front of a queue."""
         self.with_needs.remove_run(run)
-        for name, line in list(self._lines.items()):
+        for constraints, line in list(self._lines.items()):
             line.jobs.drop_blocks(run)
             if not len(line.jobs):
-                self._close(name)
+                self._close(constraints)
 
     def remove_run(self, run: RunId) -> list[int]:
         """Remove and return all waiting tasks of a run."""
@@ -378,19 +370,20 @@ class Dispatcher:
             self.remove(Waiting(run, task))
         return tasks
 
-    def _close(self, name: str) -> None:
-        line = self._lines.pop(name)
+    def _close(self, constraints: Constraints) -> None:
+        line = self._lines.pop(constraints)
         if line.notified_at:
-            self._emptied[name] = line
+            self._emptied[constraints] = line
 
     def demand(self, sender: NodeId, granted: int, received: int, now: float) -> None:
         """Update the running totals of a node. Jobs that were sent long ago and have never arrived no longer count
         against its credit."""
-        queues = self._queues.get(sender)
-        if queues is None:
+        if sender not in self.members:
             return
         peer = self._peers.setdefault(sender, _Peer())
-        for line in [self._lines[name] for name in queues if name in self._lines]:
+        for line in self._lines.values():
+            if sender not in line.nodes:
+                continue
             if granted > peer.granted:
                 line.notified_at.pop(sender, None)
             elif granted < peer.granted:
@@ -428,30 +421,39 @@ class Dispatcher:
         known.update(dict.fromkeys(missing))
         return missing
 
-    def assign(self, now: float, load: Load = no_load, runs: Mapping[RunId, Running] | None = None) -> list[Allotment]:
+    def assign(self, now: float, runs: Mapping[RunId, Running] | None = None) -> list[Allotment]:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
-        work is spread. Queues take turns too."""
-        made = _Round(now, load, runs or {})
+        work is spread. Lines of equal precedence take turns too."""
+        made = _Round(now, runs or {})
         self._waits_until = math.inf
-        for name, line in list(self._lines.items()):
-            takers = [peer for peer in self._with_credit if name in self._queues[peer]]
+        for constraints, line in self._lines_with_takers() if self._with_credit else ():
+            takers = [peer for peer in self._with_credit if peer in line.nodes]
             if not takers:
                 continue
-            self._lines[name] = self._lines.pop(name)
-            takers.sort(key=lambda peer: -self._peers[peer].credit)
-            if homes := line.jobs.homes(load) if len(takers) > 1 else ():
-                takers.sort(key=lambda peer: peer not in homes)
+            self._lines[constraints] = self._lines.pop(constraints)
+            homes: Container[NodeId] = ()
+            if len(takers) > 1:
+                homes = line.jobs.homes()
+                takers.sort(key=lambda peer: (peer not in homes, -self._peers[peer].credit))
             for group in self._in_order(takers, homes) if self.guests else (takers,):
                 self._distribute(line.jobs, group, made)
             if not len(line.jobs):
-                self._close(name)
-        allotments = [
-            Allotment(to, tuple(given), self._backlog_for(to, now), "", made.forfeited.get(to))
-            for to, given in made.jobs.items()
-        ]
+                self._close(constraints)
+        allotments = []
+        for to, given in made.jobs.items():
+            shares, priority = self._announce_backlog(to, now)
+            allotments.append(Allotment(to, tuple(given), sum(shares.values()), "", made.forfeited.get(to), priority))
         if self.with_needs.is_active:
-            allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now, load)]
+            allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now)]
         return allotments
+
+    def _lines_with_takers(self) -> list[tuple[Constraints, _Line]]:
+        """In the order of invariant 6."""
+        lines = [*self._lines.items()]
+        if len(lines) > 1:
+            lines = [each for each in lines if not each[1].nodes.keys().isdisjoint(self._with_credit.keys())]
+            lines.sort(key=lambda each: each[1].jobs.precedence)
+        return lines
 
     def _in_order(self, takers: Sequence[NodeId], homes: Container[NodeId]) -> list[list[NodeId]]:
         """The nodes that share jobs, and then one guest after the other, so that spare guests become idle and leave."""
@@ -460,8 +462,10 @@ class Dispatcher:
 
     def _distribute(self, queue: JobQueue, takers: list[NodeId], made: _Round) -> None:
         while takers and len(queue):
-            run = made.runs.get(queue.next_run)
-            if run and run.is_long and run.is_long(queue.next_task):
+            line = queue.next_line()
+            run = made.runs.get(line.run)
+            is_long = run.is_long if run else None
+            if is_long and is_long(line.first):
                 free_slots = self._free_slots(run, made)
                 for taker in [each for each in takers if free_slots(each) <= 0 and not self._peers[each].is_exact]:
                     self._forfeit(taker, made)
@@ -469,10 +473,10 @@ class Dispatcher:
                     return
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            if run and run.is_long:
-                rounds = max(1, queue.short_count(rounds * len(takers), run.is_long) // len(takers))
+            if is_long:
+                rounds = max(1, queue.short_count(rounds * len(takers), is_long) // len(takers))
             turns = (takers * rounds)[: len(queue)]
-            popped = queue.pop_for(turns, made.load, made.now, self._free_slots(run, made))
+            popped = queue.pop_for(turns, made.now, self._free_slots(run, made))
             if self.has_hosts:
                 self._moved.update({(queue, job.run): None for job in popped[:1] + popped[-1:]})
             for place, taker in enumerate(takers[: len(popped)]):
@@ -503,42 +507,37 @@ class Dispatcher:
         state.sent, state.sent_at, state.is_exact = state.granted, made.now, True
         self._note_credit(taker, state)
 
-    def _backlog_for(self, peer: NodeId, now: float) -> int:
-        """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no
-        separate offer."""
-        backlog = 0
-        for name in self._queues[peer]:
-            line = self._lines.get(name)
-            if line is not None:
+    def _announce_backlog(self, peer: NodeId, now: float) -> tuple[dict[str, int], int]:
+        """For a message to the peer: its share of the waiting jobs by queue, and their highest priority. The peer then
+        needs no further offer."""
+        shares: dict[str, int] = {}
+        priorities = []
+        for constraints, line in self._lines.items():
+            if peer in line.nodes:
                 line.notified_at[peer] = now
-                backlog += self._share(name, line)
-        return backlog
+                shares[constraints.queue] = shares.get(constraints.queue, 0) + line.share
+                priorities.append(line.jobs.priority // self._ranks)
+        return shares, max(priorities, default=0)
 
-    def _share(self, name: str, line: _QueueState) -> int:
-        """The number of waiting jobs for each node that serves the queue, rounded up. A node may take this many beyond
-        its free slots without leaving another node idle."""
-        return -(-len(line.jobs) // max(1, len(self._serving.get(name, ()))))
-
-    def offers(self, now: float) -> list[tuple[NodeId, dict[str, int]]]:
-        """The nodes that must get an offer now, with their share of the waiting jobs. Must be called after `assign`."""
-        offers: dict[NodeId, dict[str, int]] = {}
-        for name, line in self._lines.items():
+    def offers(self, now: float) -> list[tuple[NodeId, Offer]]:
+        """The offers that nodes must get now. Must be called after `assign`."""
+        due: dict[NodeId, dict[str, int]] = {}
+        for constraints, line in self._lines.items():
             if now >= line.due_at(self.settings.spread_s):
-                for peer in self._next_to_notify(name, line, now):
-                    line.notified_at[peer] = now
-                    offers.setdefault(peer, {})[name] = self._share(name, line)
-        for name, line in self._emptied.items():
+                for peer in self._next_to_notify(constraints.queue, line, now):
+                    due[peer] = {}
+        for constraints, line in self._emptied.items():
             for peer in line.notified_at:
                 # Otherwise, a free slot there would be reserved for jobs that other nodes have got.
-                offers[peer] = self._backlog_of(peer) | {name: 0}
+                due.setdefault(peer, {})[constraints.queue] = 0
         self._emptied = {}
-        return list(offers.items())
+        offers = []
+        for peer, emptied in due.items():
+            shares, priority = self._announce_backlog(peer, now)
+            offers.append((peer, Offer(emptied | shares, priority=priority)))
+        return offers
 
-    def _backlog_of(self, peer: NodeId) -> dict[str, int]:
-        queues = [name for name in self._queues.get(peer, ()) if name in self._lines]
-        return {name: self._share(name, self._lines[name]) for name in queues}
-
-    def _next_to_notify(self, name: str, line: _QueueState, now: float) -> list[NodeId]:
+    def _next_to_notify(self, name: str, line: _Line, now: float) -> list[NodeId]:
         notified = [peer for peer in line.owed if peer not in self._with_credit]
         line.owed = {}
         if now < line.due_at(self.settings.spread_s):
@@ -553,10 +552,10 @@ class Dispatcher:
         line.new_count, line.offered_at = 0, now
         return notified + self._round_robin(name, line, min(count, self.settings.max_offers), now)
 
-    def _round_robin(self, name: str, line: _QueueState, count: int, now: float) -> list[NodeId]:
+    def _round_robin(self, name: str, line: _Line, count: int, now: float) -> list[NodeId]:
         """Up to `count` nodes that have not received an offer recently. The search begins at the node whose last offer
         is the oldest, so only a few nodes must be checked."""
-        serving = self._serving.get(name, [])
+        serving = [*line.nodes]
         turn = self._turns.get(name, int.from_bytes(self._me.encode(), "big"))
         found: list[NodeId] = []
         for _ in range(min(len(serving), 4 * count + _MIN_CANDIDATES)):
@@ -573,6 +572,7 @@ class Dispatcher:
         """The time at which `assign` and `offers` are next due."""
         if self._emptied:
             return -math.inf
-        due = min((line.due_at(self.settings.spread_s) for line in self._lines.values()), default=math.inf)
-        due = min(due, self._waits_until)
+        due = math.inf
+        for line in self._lines.values():
+            due = min(due, line.due_at(self.settings.spread_s), self._waits_until)
         return min(due, self.with_needs.deadline()) if self.with_needs.is_active else due

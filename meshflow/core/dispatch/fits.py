@@ -1,7 +1,7 @@
 """Which nodes suit the packages of a run or client, as far as its owner has heard, and what the user is told.
 
-A node is taken to fit until it says otherwise. Then all nodes are asked, and the jobs wait on a queue that only the
-nodes with the best grade serve (`Dispatcher.restrict`).
+A node is taken to fit until it says otherwise. Then all nodes are asked, and their grades become a constraint of the
+jobs (`constraints.py`).
 
 Invariants:
 1. While all nodes fit, nothing is sent, and no job waits for this.
@@ -19,8 +19,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TypeVar
 
+from meshflow.core.dispatch.constraints import Constraints, PackageGrades
 from meshflow.core.dispatch.dispatch import Dispatcher
-from meshflow.core.dispatch.restriction import Avoided, Grades
 from meshflow.core.reasons import format_names
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
@@ -40,31 +40,24 @@ _MAX_NOTES, _MAX_TOLD = 3, 32
 """The limits for the notes about some work, and for all of a run or client."""
 
 
-Line = tuple[str, str]
-"""The queue and the needs of a job."""
-
-_Kind = tuple[str, bytes, str, Avoided]
-"""The queue, the profile and the code of a job, and the nodes that it avoids for other reasons."""
-
-
 class Fits:
     """The fits of the nodes for the jobs of `run`."""
 
     def __init__(self, run: RunId, dispatcher: Dispatcher) -> None:
         self.notes: list[str] = []
         """For the user. The owner removes them."""
-        self.has_changed = False
-        """Whether waiting jobs may belong on another `queue` now. The owner moves them, and resets this."""
+        self.revision = 0
+        """Grows whenever `packages` may return something else for jobs that wait; 0: all nodes seem to fit."""
         self._run, self._dispatcher = run, dispatcher
         self._profiles: dict[str, bytes] = {}
         """Those of the jobs that were sent, by their keys."""
-        self._sent: dict[bytes, dict[Line, None]] = {}
+        self._sent: dict[bytes, dict[Constraints, None]] = {}
         """The first kinds of jobs that were sent with each of them."""
         self._fits: dict[bytes, dict[NodeId, Fit]] = {}
         self._unloadable: dict[str, dict[NodeId, None]] = {}
         """The nodes that could not load some code, by its digest."""
-        self._queues: dict[_Kind, str] = {}
-        """The restricted queues."""
+        self._grades: dict[tuple[bytes, str], PackageGrades] = {}
+        """By profile, and by the digest of code that some node could not load."""
         self._ask_at: dict[bytes, float] = {}
         """For the profiles that some node does not fit."""
         self._forced: dict[NodeId, str] = {}
@@ -77,29 +70,18 @@ class Fits:
         """For those of them that are leaving, or gone: by the node, and whether it is still a member."""
         self._told: dict[str, None] = {}
 
-    @property
-    def is_restricted(self) -> bool:
-        """Whether some jobs avoid some nodes."""
-        return bool(self._ask_at or self._unloadable)
-
-    def queue(self, queue: str, profile: bytes, code: str, avoided: Avoided = ()) -> str:
-        """The queue on which a job of `queue` must wait."""
+    def packages(self, profile: bytes, code: str) -> PackageGrades | None:
+        """The constraint `packages` of a job."""
         code = self._shared(code)
-        if profile not in self._ask_at and code not in self._unloadable and not avoided:
-            return queue
-        kind = queue, profile, code if code in self._unloadable else "", avoided
-        if kind not in self._queues:
-            self._restrict(kind)
-        return self._queues[kind]
+        if profile not in self._ask_at and code not in self._unloadable:
+            return None
+        key = profile, code if code in self._unloadable else ""
+        if key not in self._grades:
+            self._grades[key] = PackageGrades(self._used.setdefault(profile, {}))
+            self._update_grades(*key)
+        return self._grades[key]
 
-    def candidates(self, line: Line, profile: bytes) -> list[NodeId]:
-        """The nodes that could get such a job, and fit it no worse than any other."""
-        ranks = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
-        known = {node: max(ranks.get(node, 0), Grade.NEAR) for node in self._dispatcher.able(*line)}
-        best = min(known.values(), default=0)
-        return [node for node, grade in known.items() if grade == best]
-
-    def refused_grade(self, line: Line, profile: bytes, node: NodeId) -> int:
+    def refused_grade(self, line: Constraints, profile: bytes, node: NodeId) -> int:
         """The `refused_grade` of a job that is sent to a node now."""
         if not profile:
             return 0
@@ -125,29 +107,27 @@ class Fits:
         fits = self._fits.setdefault(profile, {})
         before, fits[node] = fits.get(node, Fit()), answer.fit
         if answer.fit.grade >= Grade.OTHER and profile not in self._ask_at:
-            self._ask_at[profile], self.has_changed = now, True
+            self._ask_at[profile] = now
+            self.revision += 1
         if before != answer.fit:
-            for kind in [kind for kind in self._queues if kind[1] == profile]:
-                self._restrict(kind)
+            self._regrade()
         for line in self._sent[profile]:
             nodes = self._comparing((line,))
             if profile not in self._ask_at or all(each in fits for each in nodes):
                 self._tell(profile, nodes, self._chosen.get(profile, ""))
 
-    def hand_back(self, node: NodeId, line: Line, code: str, reason: str, profile: bytes = b"") -> bool:
+    def hand_back(self, node: NodeId, line: Constraints, code: str, cause: str, profile: bytes = b"") -> bool:
         """A node could not load some code. Returns whether another one is left to try it, or is awaited."""
         code = self._shared(code)
         failed = self._unloadable.get(code, {})
         gone = (each for each in self._used.get(profile, ()) if not self._dispatcher.is_member(each))
-        if all(each == node or each in failed for each in (*self._dispatcher.able(*line), *gone)):
+        if all(each == node or each in failed for each in (*self._dispatcher.match(line).nodes, *gone)):
             return False
         if node in failed:
             return True
-        self.has_changed |= not failed
+        self.revision += not failed
         self._unloadable[code] = {**failed, node: None}
-        for kind in [kind for kind in self._queues if kind[2] == code]:
-            self._restrict(kind)
-        cause = reason.partition("\n")[0]
+        self._regrade()
         self._note({cause: f"node {self._dispatcher.name(node)} cannot run this work, and has handed it back: {cause}"})
         return True
 
@@ -163,10 +143,6 @@ class Fits:
         """When `flush` is next due."""
         return min((*self._ask_at.values(), *self._awaited_until.values()), default=math.inf)
 
-    def close(self) -> None:
-        """No job waits any more."""
-        self._dispatcher.release(self._queues.values())
-
     def _await_gone(self, now: float) -> None:
         """Invariant 4."""
         is_member, is_leaving = self._dispatcher.is_member, self._dispatcher.is_leaving
@@ -180,26 +156,36 @@ class Fits:
                 del self._awaited_until[key]
                 for used in self._used.values():
                     used.pop(key[0], None)
-            for kind in [*self._queues]:
-                self._restrict(kind)
-        elif away and any(not self._dispatcher.serving(queue) for queue in self._queues.values()):
+            self._regrade()
+        elif away and self._has_jobs_without_node():
             text = "node {} leaves; the work waits up to {:g} s after its end for a node that fits as well"
             self._note({name: text.format(name, _RETURN_S) for name in away.values()})
 
     def _shared(self, code: str) -> str:
-        """After many, all further codes count as one, because each has a queue."""
+        """After many, all further codes count as one, because each has a line in the dispatcher."""
         return code if code in self._unloadable or len(self._unloadable) < _MAX_CODES else "*"
 
-    def _comparing(self, lines: Iterable[Line]) -> list[NodeId]:
-        return [*dict.fromkeys(node for line in lines for node in self._dispatcher.able(*line))]
+    def _comparing(self, lines: Iterable[Constraints]) -> list[NodeId]:
+        return [*dict.fromkeys(node for line in lines for node in self._dispatcher.match(line).nodes)]
 
-    def _restrict(self, kind: _Kind) -> None:
-        queue, profile, code, avoided = kind
-        grades = _ranks(self._fits.get(profile, {}), self._chosen.get(profile, ""))
-        grades |= dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
-        key = f"{self._run} {profile_key(profile)} {code} {avoided}"
-        used = self._used.setdefault(profile, {})
-        self._queues[kind] = self._dispatcher.restrict(queue, key, Grades(grades, avoided, used))
+    def _has_jobs_without_node(self) -> bool:
+        return any(
+            not self._dispatcher.match(required._replace(packages=packages)).nodes
+            for (profile, _), packages in self._grades.items()
+            for required in self._sent.get(profile, ())
+        )
+
+    def _update_grades(self, profile: bytes, code: str) -> None:
+        packages, fits = self._grades[profile, code], self._fits.get(profile, {})
+        unloadable = dict.fromkeys(self._unloadable.get(code, ()), Grade.UNLOADABLE)
+        packages.grades = _ranks(fits, self._chosen.get(profile, "")) | unloadable
+        packages.differences = {node: fit.differences for node, fit in fits.items()}
+
+    def _regrade(self) -> None:
+        for key in self._grades:
+            self._update_grades(*key)
+        if self._grades:
+            self._dispatcher.rematch()
 
     def _tell(self, profile: bytes, nodes: Iterable[NodeId], chosen: str) -> None:
         fits = self._fits[profile]

@@ -4,7 +4,7 @@ Credit counts equal slots, so these jobs go another way. The owner tells nodes w
 sets the amounts aside (`Booked`, see `core/worker/bookings.py`), and gets one job for each booking. Only the node knows
 what is free, so nothing that is lost or repeated here can overbook it.
 
-A *line* has the jobs of one queue, priority and needs. Lines that differ only a little in memory and duration are of
+A *line* has the jobs with equal constraints and priority. Lines that differ only a little in memory and duration are of
 one *kind*, and take turns to be among the `_WINDOW` of which nodes are told.
 
 Invariants:
@@ -21,8 +21,9 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from meshflow.core.dispatch.queue import JobQueue, Load, Waiting
-from meshflow.core.dispatch.restriction import Grades, best_of, unrestricted
+from meshflow.core.dispatch.constraints import Constraints, match
+from meshflow.core.dispatch.fair_share import FairShare
+from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Ranks
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
@@ -35,7 +36,6 @@ from meshflow.protocol.resources import (
     Amounts,
     amounts_of,
     cpus_of,
-    lacking,
     total_of,
 )
 from meshflow.protocol.structs import Struct, field, replace
@@ -62,10 +62,9 @@ class Order(NamedTuple):
 
 
 class _Line(Struct, frozen=False, eq=False):
-    queue: str
+    constraints: Constraints
     priority: int
-    needs: str
-    jobs: JobQueue = field(default_factory=JobQueue)
+    jobs: JobQueue
     since: float = math.inf
     """The time of its last booking, or of the first round after its first job."""
     nodes: dict[NodeId, None] = field(default_factory=dict)
@@ -74,25 +73,24 @@ class _Line(Struct, frozen=False, eq=False):
 
     @property
     def kind(self) -> tuple[object, ...]:
-        amounts = amounts_of(self.needs).items()
+        amounts = amounts_of(self.constraints.needs).items()
         rough = [(name, count.bit_length() if name in (MEMORY, DURATION) else count) for name, count in amounts]
-        return self.queue, self.priority, *rough
+        return self.constraints._replace(needs=""), self.priority, *rough
 
 
 class NeedsQueue:
-    """The waiting jobs with needs of the owner `me`. `plain_order` returns the highest order of its plain jobs on
-    some queues, for a job of a dag run; None: none waits."""
+    """The waiting jobs with needs of the owner `me`. `plain_order` returns the highest order of its plain jobs that
+    a node matches, for a job of a dag run; None: none waits."""
 
-    def __init__(self, me: NodeId, plain_order: Callable[[Sequence[str], RunId], Order | None]) -> None:
+    def __init__(self, me: NodeId, shares: FairShare, plain_order: Callable[[NodeId, RunId], Order | None]) -> None:
         self._turn = self._offset = int.from_bytes(me.encode(), "big")
         self._plain_order = plain_order
-        self.grades: dict[str, Grades] = {}
-        """By restricted queue."""
+        self._shares = shares
         self._members: Sequence[Member] = ()
         self._by_id: dict[NodeId, Member] | None = None
         self._fitting: dict[tuple[NodeId, ...], dict[NodeId, None]] = {}
-        self._lines: dict[str, dict[tuple[str, int], _Line]] = {}
-        """By needs, and by queue and priority."""
+        self._lines: dict[str, dict[tuple[Constraints, int], _Line]] = {}
+        """By needs, and by constraints and priority."""
         self._kinds: dict[tuple[object, ...], OrderedDict[_Line, None]] = {}
         """The lines that fit a node."""
         self._places: dict[RunId, dict[int, _Line]] = {}
@@ -110,27 +108,18 @@ class NeedsQueue:
         self.is_active = False
         """False: nothing waits, and there is nothing to say."""
 
-    @property
-    def waiting(self) -> dict[str, int]:
-        """The number of jobs by queue."""
-        counts: dict[str, int] = {}
-        for line in self._all_lines():
-            counts[unrestricted(line.queue)] = counts.get(unrestricted(line.queue), 0) + len(line.jobs)
-        return counts
+    def lines(self) -> list[tuple[Constraints, JobQueue]]:
+        """All waiting jobs, with their constraints."""
+        return [(line.constraints, line.jobs) for line in self._all_lines()]
 
     @property
-    def unmet(self) -> list[tuple[str, str]]:
-        """The queues and needs of the jobs that fit no node."""
-        return [(unrestricted(line.queue), line.needs) for line in self._all_lines() if not line.nodes]
+    def unmet(self) -> list[Constraints]:
+        """The constraints of the jobs that fit no node."""
+        return [line.constraints for line in self._all_lines() if not line.nodes]
 
     @property
-    def wanted(self) -> list[tuple[str, str]]:
-        """The queues and needs of all jobs."""
-        return [(unrestricted(line.queue), line.needs) for line in self._all_lines()]
-
-    @property
-    def demand_lines(self) -> list[tuple[str, str, int]]:
-        """The queues and needs with their numbers of jobs. Of many lines of one kind, a few stand for the others."""
+    def demand_lines(self) -> list[tuple[Constraints, int]]:
+        """The constraints with their numbers of jobs. Of many lines of one kind, a few stand for the others."""
         kinds: dict[tuple[object, ...], list[_Line]] = {}
         for line in self._all_lines():
             kinds.setdefault(line.kind, []).append(line)
@@ -138,8 +127,7 @@ class NeedsQueue:
         for lines in kinds.values():
             step = -(-len(lines) // _WINDOW)
             parts = [lines[start : start + step] for start in range(0, len(lines), step)]
-            queue = unrestricted(lines[0].queue)
-            found += [(queue, part[0].needs, sum(len(line.jobs) for line in part)) for part in parts]
+            found += [(part[0].constraints, sum(len(line.jobs) for line in part)) for part in parts]
         return found
 
     def _all_lines(self) -> Iterator[_Line]:
@@ -172,15 +160,8 @@ class NeedsQueue:
         nodes = [total_of(member) for member in self._members if queue in member.queues]
         return nodes + [each for each in jobs if each.get(MEMORY, 0) < MAX_AMOUNT]
 
-    def able(self, queue: str, needs: str) -> list[Member]:
-        """The nodes that may get a job with these needs."""
-        amounts, plain = amounts_of(needs), unrestricted(queue)
-        found = [each for each in self._nodes.values() if plain in each.queues and not lacking(amounts, total_of(each))]
-        found = [each for each in found if not each.ailment] or found
-        return best_of(found, self.grades[queue]) if queue in self.grades else found
-
     def _match(self, line: _Line) -> None:
-        fitting = tuple([member.id for member in self.able(line.queue, line.needs)])
+        fitting = tuple(filter(match(line.constraints, self._members).nodes.__contains__, self._nodes))
         line.nodes = self._fitting.setdefault(fitting, dict.fromkeys(fitting))
         if fitting:
             self._kinds.setdefault(line.kind, OrderedDict())[line] = None
@@ -191,11 +172,12 @@ class NeedsQueue:
 
     # --- jobs ---
 
-    def line_for(self, run: RunId, tasks: Sequence[int], queue: str, priority: int, needs: str) -> JobQueue:
+    def line_for(self, run: RunId, tasks: Sequence[int], constraints: Constraints, priority: int) -> JobQueue:
         """The jobs to which the caller must add these tasks of a run."""
-        lines = self._lines.setdefault(needs, {})
-        if (line := lines.get((queue, priority))) is None:
-            line = lines[queue, priority] = _Line(queue, priority, needs)
+        lines = self._lines.setdefault(constraints.needs, {})
+        if (line := lines.get((constraints, priority))) is None:
+            jobs = JobQueue(self._shares, constraints.queue_option)
+            line = lines[constraints, priority] = _Line(constraints, priority, jobs)
             self._match(line)
         self._places.setdefault(run, {}).update(dict.fromkeys(tasks, line))
         self._hurry()
@@ -230,12 +212,13 @@ class NeedsQueue:
         return list(places)
 
     def _close_if_empty(self, line: _Line) -> None:
-        if len(line.jobs) or self._lines.get(line.needs, {}).get((line.queue, line.priority)) is not line:
+        needs, key = line.constraints.needs, (line.constraints, line.priority)
+        if len(line.jobs) or self._lines.get(needs, {}).get(key) is not line:
             return
         self._release_holders(line)
-        del self._lines[line.needs][line.queue, line.priority]
-        if not self._lines[line.needs]:
-            del self._lines[line.needs]
+        del self._lines[needs][key]
+        if not self._lines[needs]:
+            del self._lines[needs]
         if line.nodes:
             del self._kinds[kind := line.kind][line]
             if not self._kinds[kind]:
@@ -255,23 +238,23 @@ class NeedsQueue:
             self._bookings.setdefault(node, []).extend(needs)
             self.is_active = True
 
-    def assign(self, now: float, load: Load) -> Iterator[tuple[NodeId, str, list[Waiting]]]:
+    def assign(self, now: float) -> Iterator[tuple[NodeId, str, list[Waiting]]]:
         """Use the bookings: each node with the needs that it has booked, and the jobs for them."""
         bookings, self._bookings = self._bookings, {}
         for node, booked in bookings.items():
             self._owed[node] = None  # So it learns which of its bookings were not needed.
             jobs: dict[str, list[Waiting]] = {}
             for needs in booked:
-                if (job := self._pop(node, needs, now, load)) is not None:
+                if (job := self._pop(node, needs, now)) is not None:
                     jobs.setdefault(needs, []).append(job)
             yield from ((node, needs, given) for needs, given in jobs.items())
 
-    def _pop(self, node: NodeId, needs: str, now: float, load: Load) -> Waiting | None:
+    def _pop(self, node: NodeId, needs: str, now: float) -> Waiting | None:
         while lines := [line for line in self._lines.get(needs, {}).values() if node in line.nodes]:
-            line = min(lines, key=lambda line: (-line.priority, line.since))
+            line = min(lines, key=lambda line: (line.jobs.precedence, line.since))
             if self._precedence(line, node) < 0:
                 return None
-            (job,) = line.jobs.pop_for((node,), load, now)
+            (job,) = line.jobs.pop_for((node,), now)
             places = self._ranked.get(node, {})
             behind = [each for each, place in places.items() if place > places.get(line, place) and len(each.jobs)]
             for each in (line, *(each for each in behind if each.jobs.next_run == job.run)):  # invariant 5
@@ -286,7 +269,7 @@ class NeedsQueue:
 
     def _precedence(self, line: _Line, node: NodeId) -> int:
         """As in `Want`."""
-        own, plain = self._order(line, node), self._plain_order(self._nodes[node].queues, line.jobs.next_run)
+        own, plain = self._order(line, node), self._plain_order(node, line.jobs.next_run)
         if plain is None:
             return int(own[:2] > (0, False))
         size = 2 if own.rank is None or plain.rank is None or own.is_first else 3
@@ -296,8 +279,8 @@ class NeedsQueue:
         """Ranks say who should get a slot. Jobs that something else limits on that node would leave it unused while
         they wait for their rank, so they take turns."""
         is_first, rank = line.jobs.urgency(line.jobs.next_run)
-        total, cpus = total_of(self._nodes[node]), cpus_of(line.needs)
-        needs = [(name, count) for name, count in amounts_of(line.needs).items() if name != DURATION]
+        total, cpus = total_of(self._nodes[node]), cpus_of(line.constraints.needs)
+        needs = [(name, count) for name, count in amounts_of(line.constraints.needs).items() if name != DURATION]
         is_limited = any(count * total.get(CPUS, 1) > cpus * total.get(name, 0) for name, count in needs)
         return Order(line.priority, is_first, None if is_limited else rank)
 
@@ -350,12 +333,13 @@ class NeedsQueue:
             [line for line in lines if member.id in line.nodes], member.id
         )
         for line in sorted(places, key=lambda line: (-line.priority, line.since)):
-            if line.needs not in wants:
+            needs = line.constraints.needs
+            if needs not in wants:
                 count, waited_s = min(len(line.jobs), member.slots), max(0.0, now - line.since)
                 if (precedence := self._precedence(line, member.id)) < 0:
                     self._deferred.setdefault(member.id, []).append(line)
-                wants[line.needs] = Want(
-                    line.needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line]
+                wants[needs] = Want(
+                    needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line]
                 )
         return tuple(wants.values())
 

@@ -1,8 +1,9 @@
-"""A named queue of jobs that wait for a slot: higher priorities first. Runs of one priority share the slots, and
-`run_queue.py` has the order of the jobs of a run.
+"""A line of jobs that wait for a slot: higher priorities first. Within a priority, workflows share the slots, and then
+their runs (`fair_share.py`). `run_queue.py` has the order of the jobs of a run.
 
-The next job belongs to the workflow run with the fewest jobs on nodes. Among equals, a run keeps its turn for
-`_TURN_S`, because another run needs another task process. The dag runs of a workflow run take its turns one by one.
+The jobs form a tree: priority, workflow, workflow run, dag run. At each level, the next job comes from the branch that
+uses the fewest slots. Among equals, a branch keeps its turn for `_TURN_S`, because another run needs another task
+process. The dag runs of a workflow run only take turns.
 
 A slot waits for the home of a job only if no jobs of other runs or priorities wait here.
 """
@@ -12,23 +13,17 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
+from meshflow.core.dispatch.fair_share import Account, FairShare
 from meshflow.core.dispatch.run_queue import Free, Ranks, RunQueue
-from meshflow.ids import NO_NODE, NodeId, RunId, workflow_of
+from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.structs import Struct, field
 
 T = TypeVar("T")
 
 _WINDOW = 32
-"""The number of runs among which the next is chosen."""
+"""The number of branches among which the next is chosen."""
 
 _TURN_S = 0.1
-
-Load = Callable[[RunId], int]
-"""The number of jobs of a dag run that nodes have."""
-
-
-def no_load(run: RunId) -> int:
-    """The load of an owner that does not count its jobs."""
-    return 0
 
 
 class Waiting(NamedTuple):
@@ -48,26 +43,24 @@ def _first(items: Iterable[T], count: int) -> list[T]:
     return [item for _, item in zip(range(count), items, strict=False)]
 
 
-class _Share:
-    """The lines of one workflow run with one priority. The first one has the turn."""
+class _Branch(Struct, frozen=False):
+    """The jobs of one priority, or of one account within it. The first child or line has the turn."""
 
-    def __init__(self) -> None:
-        self.lines: OrderedDict[RunId, RunQueue] = OrderedDict()
-        self.turn_ends_at = math.inf
-
-    @property
-    def line(self) -> RunQueue:
-        return next(iter(self.lines.values()))
+    children: OrderedDict[Account, "_Branch"] = field(default_factory=OrderedDict)
+    lines: OrderedDict[RunId, RunQueue] = field(default_factory=OrderedDict)
+    """Only a branch without children has some."""
+    turn_ends_at: float = math.inf
 
 
 class JobQueue:
-    """A priority queue of `Waiting` in which any job can be removed."""
+    """A priority queue of `Waiting` in which any job can be removed. Its jobs take slots of the queue `name`."""
 
-    def __init__(self) -> None:
+    def __init__(self, shares: FairShare, name: str) -> None:
+        self._shares, self._name = shares, name
         self._lines: dict[RunId, dict[int, RunQueue]] = {}
         """By dag run and priority. No line is empty."""
-        self._shares: dict[int, OrderedDict[RunId, _Share]] = {}
-        """By priority and workflow run, in the order of their turns."""
+        self._roots: dict[int, _Branch] = {}
+        """By priority."""
         self._count = 0
         self.waits_until = math.inf
         """When the node that `pop_for` has left without a job gets one."""
@@ -81,23 +74,43 @@ class JobQueue:
     @property
     def priority(self) -> int:
         """That of the next job. The queue must not be empty."""
-        return max(self._shares)
+        return max(self._roots)
+
+    @property
+    def precedence(self) -> list[int]:
+        """Of several queues that a node serves, the one with the smallest value goes first. The queue must not be
+        empty."""
+        line = self.next_line()
+        found = [-line.priority]
+        for account in self._shares.paths.get(line.run, ()):
+            found += self._shares.load(account, self._name), account.last_turn
+        return found
 
     @property
     def next_run(self) -> RunId:
         """The dag run whose turn it is. The queue must not be empty."""
-        return self._next_share(no_load).line.run
+        return self.next_line().run
 
     @property
-    def next_task(self) -> int:
-        """The task of that run whose turn it probably is."""
-        return self._next_share(no_load).line.first
+    def counts(self) -> dict[RunId, int]:
+        """The number of jobs of each dag run that has some."""
+        return {run: sum(map(len, lines.values())) for run, lines in self._lines.items()}
+
+    def next_line(self) -> RunQueue:
+        """The jobs of the dag run whose turn it is. The queue must not be empty."""
+        branch = self._roots[max(self._roots)]
+        while children := branch.children:
+            account = next(iter(children))
+            if len(children) > 1 and self._shares.load(account, self._name):
+                account = min(_first(children, _WINDOW), key=lambda each: self._shares.load(each, self._name))
+            branch = children[account]
+        return next(iter(branch.lines.values()))
 
     def short_count(self, most: int, is_long: Callable[[int], bool]) -> int:
         """How many of the next jobs, up to `most`, are sure to be tasks of `next_run` that are not long."""
         if len(self._lines) > 1:
             return 0
-        tasks = self._next_share(no_load).line.leading(most)
+        tasks = self.next_line().leading(most)
         return next((place for place, task in enumerate(tasks) if is_long(task)), len(tasks))
 
     def urgency(self, run: RunId) -> tuple[bool, float | None]:
@@ -128,7 +141,10 @@ class JobQueue:
         line = self._lines.setdefault(run, {}).get(priority)
         if line is None:
             line = self._lines[run][priority] = RunQueue(run, priority)
-            self._shares.setdefault(priority, OrderedDict()).setdefault(workflow_of(run), _Share()).lines[run] = line
+            branch = self._roots.setdefault(priority, _Branch())
+            for account in self._shares.paths.get(run, ()):
+                branch = branch.children.setdefault(account, _Branch())
+            branch.lines[run] = line
         before, line.ranks = len(line), ranks
         line.add(tasks, home, home_bytes, is_first=is_first)
         self._changed(line, before)
@@ -145,15 +161,21 @@ class JobQueue:
         self._count += len(line) - count_before
         if line.front:
             return
-        run, priority, workflow = line.run, line.priority, workflow_of(line.run)
-        shares = self._shares[priority]
-        del self._lines[run][priority], shares[workflow].lines[run]
+        run, priority = line.run, line.priority
+        del self._lines[run][priority]
         if not self._lines[run]:
             del self._lines[run]
-        if not shares[workflow].lines:
-            del shares[workflow]
-        if not shares:
-            del self._shares[priority]
+        branches = [self._roots[priority]]
+        accounts = self._shares.paths.get(run, [])
+        for account in accounts:
+            branches.append(branches[-1].children[account])
+        del branches[-1].lines[run]
+        while branches and not (branches[-1].lines or branches[-1].children):
+            branches.pop()
+            if branches:
+                del branches[-1].children[accounts[len(branches) - 1]]
+            else:
+                del self._roots[priority]
 
     def tasks_of(self, run: RunId) -> list[int]:
         """The waiting tasks of a run, in their order for each priority."""
@@ -173,45 +195,44 @@ class JobQueue:
                 line.remove(job.task)
                 self._changed(line, before)
 
-    def homes(self, load: Load = no_load) -> dict[NodeId, None]:
+    def homes(self) -> dict[NodeId, None]:
         """The homes of the next jobs."""
-        return self._next_share(load).line.homes if self._count else {}
+        return self.next_line().homes if self._count else {}
 
     def upcoming(self, run: RunId, slots: Callable[[NodeId], int]) -> list[tuple[NodeId, Waiting]]:
         """As `RunQueue.upcoming`."""
         return [(node, Waiting(run, task)) for line in self._lines_of(run) for node, task in line.upcoming(slots)]
 
-    def pop_for(
-        self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0, free_slots: Free | None = None
-    ) -> list[Waiting]:
+    def pop_for(self, takers: Sequence[NodeId], now: float = 0.0, free_slots: Free | None = None) -> list[Waiting]:
         """The next job for each of these takers, as long as there are any. With `free_slots`, they end before a node
         that should leave the jobs to their homes for now."""
         jobs: list[Waiting] = []
-        counts: dict[RunId, int] = {}
         while self._count and len(jobs) < len(takers):
-            share = self._next_share(lambda run: load(run) + counts.get(run, 0))
-            line = share.line
-            shares = self._shares[line.priority]
-            if now >= share.turn_ends_at:
-                share.turn_ends_at = math.inf
-                share.lines.move_to_end(line.run)
-                shares.move_to_end(workflow_of(line.run))
+            line = self.next_line()
+            if not (part_count := self._use_turn(line, now)):
                 continue
-            share.turn_ends_at = min(share.turn_ends_at, now + _TURN_S)
-            before, count = len(line), -(-(len(takers) - len(jobs)) // len(shares))
+            before, count = len(line), -(-(len(takers) - len(jobs)) // part_count)
             tasks = line.take(takers[len(jobs) : len(jobs) + count], now, free_slots if before == self._count else None)
             if not tasks:
                 self.waits_until = line.waits_until
                 break
             self._changed(line, before)
-            counts[line.run] = counts.get(line.run, 0) + len(tasks)
+            self._shares.charge(line.run, self._name, len(tasks))
             jobs += waiting(line.run, tasks)
         return jobs
 
-    def _next_share(self, load: Load) -> _Share:
-        """The workflow run that gets the next job. The queue must not be empty."""
-        shares = self._shares[max(self._shares)].values()
-        first = next(iter(shares))
-        if len(shares) == 1 or not load(first.line.run):
-            return first
-        return min(_first(shares, _WINDOW), key=lambda share: load(share.line.run))
+    def _use_turn(self, line: RunQueue, now: float) -> int:
+        """Returns into how many parts the free slots are divided, of which the line gets one. 0: the turn of a branch
+        above the line is over, and that branch has moved behind its rivals."""
+        parent, part_count = self._roots[line.priority], 1
+        for account in self._shares.paths.get(line.run, ()):
+            branch = parent.children[account]
+            if now >= branch.turn_ends_at:
+                branch.turn_ends_at = math.inf
+                parent.children.move_to_end(account)
+                if branch.lines:
+                    branch.lines.move_to_end(line.run)
+                return 0
+            branch.turn_ends_at = min(branch.turn_ends_at, now + _TURN_S)
+            parent, part_count = branch, part_count * len(parent.children)
+        return part_count

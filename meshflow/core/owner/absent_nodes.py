@@ -35,17 +35,12 @@ class AbsentNodes:
         """Whether an attempt would go on if the node came back now."""
         return any(map(self._may_go_on, self._lost.get(node, ())))
 
-    def back(self, node: NodeId, now: float) -> list[Attempt]:
-        """Make the attempts of a node current again, where possible. Returns those whose start must be logged."""
+    def back(self, node: NodeId) -> list[Attempt]:
+        """The attempts that go on now that the node is back, and then those that may follow them in chains."""
         lost = self._lost.pop(node, [])
         started = [each.attempt for each in lost if self._may_go_on(each)]
-        for attempt in started:
-            self._active.put(attempt, node, now)
-        for attempt in [each.attempt for each in lost if not each.is_started and each.attempt.task not in self._active]:
-            source = self._fold.only_parent(attempt.task)
-            if source is not None and self._active.is_current(attempt._replace(task=source), node):
-                self._active.put(attempt, node, now)
-        return started
+        chained = [each.attempt for each in lost if not each.is_started and each.attempt.task not in self._active]
+        return started and started + [each for each in chained if not self._fold.is_open(each.task)]
 
     def _may_go_on(self, lost: _Lost) -> bool:
         task = lost.attempt.task

@@ -1,4 +1,4 @@
-"""After a take-over: which members have reported their attempts to the new owner, and which tasks wait for this.
+"""After a take-over: which members have reported their attempts to the new owner.
 
 1. A task is not sent until every member has reported, because one of them may already be running it. The limit is the
    time `until`, because a member may be dead.
@@ -27,8 +27,7 @@ class TakeoverInquiry:
 
     def __init__(self) -> None:
         self._unanswered: dict[NodeId, None] = {}
-        self._held_back: list[int] = []
-        self._until = -math.inf
+        self.until = -math.inf
         self._is_over = True
         self.early: dict[Attempt, NodeId] = {}
         self._deferred: dict[tuple[NodeId, int], Reports] = {}
@@ -36,7 +35,7 @@ class TakeoverInquiry:
     def begin(self, members: Sequence[NodeId], until: float) -> None:
         """Start the inquiry. These members are asked now."""
         self._unanswered = dict.fromkeys(members)
-        self._until = until
+        self.until = until
         self._is_over = not self._unanswered
 
     def awaits(self, node: NodeId) -> bool:
@@ -56,16 +55,16 @@ class TakeoverInquiry:
     def note_early(self, attempt: Attempt, node: NodeId, now: float) -> None:
         """An attempt cannot be adopted yet."""
         if attempt not in self.early:
-            self.early[attempt], self._until = node, max(self._until, now + _EARLY_S)
+            self.early[attempt], self.until = node, max(self.until, now + _EARLY_S)
 
     def note_adopted(self, attempt: Attempt, now: float) -> None:
         """An early attempt is a current one now."""
         del self.early[attempt]
-        self._until = max(self._until, now + _EARLY_S) if self.early else self._until
+        self.until = max(self.until, now + _EARLY_S) if self.early else self.until
 
     def give_up(self, now: float) -> list[Attempt]:
         """The early attempts that have waited in vain."""
-        if now < self._until:
+        if now < self.until:
             return []
         early, self.early = self.early, {}
         return [*early]
@@ -85,23 +84,9 @@ class TakeoverInquiry:
         deferred, self._deferred = self._deferred, {}
         return [(key[0], deferred[key]) for key in sorted(deferred)]
 
-    def hold_back(self, tasks: Sequence[int]) -> bool:
-        """Keep these tasks until the inquiry is over. Returns False if it already is."""
-        if self.is_open:
-            self._held_back += tasks
-        return self.is_open
-
-    def release(self, now: float) -> list[int]:
-        """The tasks that have waited long enough."""
-        if not self._held_back or (self.is_open and now < self._until):
-            return []
+    def close(self) -> None:
+        """Wait for no further answers."""
         self._is_over = True
-        released, self._held_back = self._held_back, []
-        return released
-
-    def deadline(self) -> float:
-        """The time at which there may be tasks to release."""
-        return self._until if self._held_back or self.early else math.inf
 
 
 def _attempts(report: Report) -> Sequence[Attempt]:

@@ -3,11 +3,11 @@
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple, TypedDict
 
-from meshflow.core.dispatch.fits import Fits
+from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
-from meshflow.core.owner.probes import Probes
+from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
@@ -39,11 +39,10 @@ class JobFactory:
         log: RunLog,
         record: RunRecord,
         max_inputs_bytes: int,
-        fits: Fits,
-        probes: Probes,
+        placement: TaskPlacement,
     ) -> None:
-        self._fits = fits
-        self._probes = probes
+        self._fits = placement.fits
+        self._probes = placement.probes
         self._run = run
         self._blobs = blobs
         self._log = log
@@ -110,7 +109,9 @@ class JobFactory:
     def _fields(self, task: int, inputs: tuple[Input, ...], *, persist: bool) -> "_Fields":
         run = self._run
         spec = run.tasks.shapes[task]
-        own = (PROBE,) * self._probes.is_due(task) + (REMAKE,) * (task in run.temporaries.remade)
+        is_probe = self._probes.is_due(task)
+        needs = "" if is_probe else run.needs.of(task, spec)
+        own = (PROBE,) * is_probe + (REMAKE,) * (task in run.temporaries.remade)
         if spec.has_files and any(word.startswith(ONLY) for word in run.spec.forced) and run.is_last(task):
             own += (LAST,)
         return {
@@ -118,7 +119,7 @@ class JobFactory:
             "name": run.tasks.names[task],
             "queue": spec.queue,
             "profile": (profile := run.profile_of(spec)),
-            "refused_grade": self._fits.refused_grade((spec.queue, self._probes.needs(task)), profile, self._to),
+            "refused_grade": self._fits.refused_grade(requirements(spec.queue, needs), profile, self._to),
             "workflow": self._workflow,
             "payload": spec.payload,
             "inputs": inputs,

@@ -91,16 +91,17 @@ class Limits:
         for task in self._fold.started_on:
             self._note_started(task)
 
-    def admit(self, tasks: Sequence[int]) -> list[int]:
-        """Those of these ready tasks that may be queued. The others wait for `release`."""
-        admitted = []
+    def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
+        """Those of these ready tasks that must wait for `release`. The others may be queued."""
+        held: dict[int, None] = {}
         for task in tasks:
-            gate = self._gate(task)
-            if gate is None or task in gate.released:
-                admitted.append(task)
-            else:
-                gate.waiting[task] = None
-        return admitted
+            if (gate := self._gate(task)) is not None and task not in gate.released:
+                held[task] = gate.waiting[task] = None
+        return held
+
+    def is_holding(self, task: int) -> bool:
+        """Whether a task waits for `release`."""
+        return (gate := self._gate(task)) is not None and task in gate.waiting
 
     def release(self, now: float) -> list[int]:
         """The waiting tasks for which there is room now."""

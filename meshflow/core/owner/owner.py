@@ -14,8 +14,9 @@ Invariants:
 import math
 from collections.abc import Mapping, Sequence
 
-from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
-from meshflow.core.dispatch.queue import Waiting
+from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSettings
+from meshflow.core.dispatch.fair_share import FairShare
+from meshflow.core.dispatch.host_faults import Blames
 from meshflow.core.owner.admission import FIRST_EPOCH, Admission, admit
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.claims import Claims, ClaimSettings, Load
@@ -26,8 +27,8 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import earlier_of
 from meshflow.core.owner.relay import Relay
-from meshflow.core.owner.setbacks import Blames
 from meshflow.core.owner.stop_notices import DAG_STOPPED
+from meshflow.core.owner.task_states import HELD, QUEUED
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import size_for
@@ -55,12 +56,13 @@ from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
-from meshflow.protocol.messages import Forfeited, Offer, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
+from meshflow.protocol.messages import Forfeited, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
 from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
+from meshflow.protocol.waits import Waits, pack_states
 
 _FEW = 8
 """A node that manages fewer workflow runs accepts a submitted one even if hashing assigns it to another node."""
@@ -86,7 +88,7 @@ class Owner:
         self.refused_append_count = 0
         self.names: dict[NodeId, str] = {}
         """The names of nodes, including some former ones."""
-        self.dispatcher = Dispatcher(dispatch_settings, me)
+        self.dispatcher = Dispatcher(dispatch_settings, me, shares=FairShare(self._slots_in_use))
         self._asks = asks
         self._settings = owner_settings
         self._scan_s = claim_settings.scan_s
@@ -106,7 +108,7 @@ class Owner:
         self._hinted_by: dict[RunId, NodeId] = {}
         self._repeat_lookup: dict[RunId, NodeId] = {}
         self._behind: dict[RunId, None] = {}
-        """Dag runs that send no jobs until the store has written more of their entries."""
+        """Backpressure: no jobs are sent until the store has written more entries of these dag runs."""
         self._paused: dict[RunId, None] = {}
         """All paused workflow runs of the mesh, because this node may claim one of their dag runs at any time."""
         self._agenda = Agenda()
@@ -133,6 +135,24 @@ class Owner:
         """As in `NodeStatus`."""
         return (*self.dispatcher.demand_lines, *(line for dag in self._dags.values() for line in dag.row_demand))
 
+    @property
+    def dags(self) -> Mapping[RunId, DagOwner]:
+        """The dag runs that this node manages."""
+        return self._dags
+
+    @property
+    def waits(self) -> tuple[Waits, ...]:
+        """As in `NodeStatus`."""
+        passed_over, found = self.dispatcher.passed_over(), []
+        for run, dag in self._dags.items():
+            codes = dag.scheduler.states.codes
+            if run in passed_over or any(map(codes.__contains__, HELD)):
+                found.append(Waits(run, pack_states(codes), tuple(passed_over.get(run, ()))))
+        return tuple(found)
+
+    def _slots_in_use(self, run: RunId) -> Mapping[str, int]:
+        return self._dags[run].slots_in_use(self._relays[run].waiting_tasks)
+
     def manages(self, run: RunId) -> bool:
         """Whether this node manages a run."""
         return self._owner_of(run) is not None
@@ -157,7 +177,7 @@ class Owner:
         effects: list[Effect] = []
         for run, dag in self._dags.items():
             self._agenda.touch(run)
-            effects += dag.node_gone(node) if guest is None else dag.guest_left(guest, now)
+            effects += dag.liveness.node_gone(node) if guest is None else dag.liveness.guest_left(guest, now)
         for relay in self._relays.values():
             relay.owner_gone(node)
         self.rescan(now)
@@ -183,7 +203,7 @@ class Owner:
     def node_joined(self, node: NodeId, now: float) -> None:
         """A node is a member. It may be one that was declared dead."""
         for run, dag in self._dags.items():
-            if dag.node_back(node, now):
+            if dag.liveness.node_back(node, now):
                 self._agenda.touch(run)
 
     # --- what peers say ---
@@ -221,7 +241,7 @@ class Owner:
             dag.blobs.note_saved(sender, message.keys)
             return []
         if isinstance(message, FitAnswer):
-            dag.fits.answered(sender, message, now)
+            dag.placement.fits.answered(sender, message, now)
             return []
         return dag.reports(sender, message, now)
 
@@ -241,10 +261,10 @@ class Owner:
         # This node does not manage these runs (any more). The sender must find their owners, or their ends.
         effects: list[Effect] = [Send(sender, RunOpen(run)) for run in by_run if run not in self._dags]
         for run, dag in self._dags.items():
-            if run in by_run or dag.awaits(sender):
+            if run in by_run or dag.liveness.awaits(sender):
                 self._agenda.touch(run)
-                effects += dag.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
-                effects += dag.on_stuck(sender, stuck)
+                effects += dag.liveness.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
+                effects += dag.liveness.on_stuck(sender, stuck)
         return effects
 
     def signal(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
@@ -472,7 +492,9 @@ class Owner:
         dag = DagOwner(
             record, definition, fold, log, self.dispatcher, self._settings, self.names, load.earlier, self.blames
         )
-        dag.pause(dag.parent in self._paused)
+        self.dispatcher.shares.add(load.run, record.workflow)
+        if dag.parent in self._paused:
+            dag.pause(True)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay
         parent = self._workflows.get(dag.parent)
@@ -490,7 +512,7 @@ class Owner:
         self._agenda.touch(run)
         batch, effects = owner.log.answered(answers)
         if isinstance(owner, DagOwner):
-            effects = owner.logged(batch, effects, now)
+            effects = owner.logged(effects, now)
         if owner.log.is_lost:
             self.refused_append_count += 1
             return self._lose(run, owner.log.epoch)
@@ -540,13 +562,9 @@ class Owner:
         return effects
 
     def _drop(self, run: RunId) -> None:
-        if (dag := self._dags.pop(run, None)) is not None:
-            dag.fits.close()
-        if dag is not None and not dag.fold.is_done:
-            self.dispatcher.drop_blocks(run)
-            for task, state in enumerate(dag.fold.states):
-                if not state.is_final:
-                    self.dispatcher.remove(Waiting(run, task))
+        if self._dags.pop(run, None) is not None:
+            self.dispatcher.remove_run(run)
+            self.dispatcher.shares.remove(run)
         self._relays.pop(run, None)
         self._closed.pop(run, None)
         self._workflows.pop(run, None)
@@ -576,8 +594,12 @@ class Owner:
             dag = self._dags.get(run)
             if dag is not None:
                 effects += dag.wake(now)
-                self._note_behind(dag)
-        if not self._behind:
+                self.dispatcher.shares.invalidate(run)
+                if dag.log.backlog_count > self._settings.max_backlog:
+                    self._behind[run] = None
+                else:
+                    self._behind.pop(run, None)
+        if not self._behind and self.dispatcher.is_active:
             effects += dispatch_jobs(self.dispatcher, self._dags, self._agenda, now)
         for run in self._agenda.take():
             effects += self._flush_run(run, now)
@@ -586,12 +608,6 @@ class Owner:
             self._scan_at = math.inf  # until the answer has come
             effects.append(self._asks.ask(RunScan(), self._claims.scan_request(self._wall.at(now))))
         return effects
-
-    def _note_behind(self, dag: DagOwner) -> None:
-        if dag.is_behind:
-            self._behind[dag.run] = None
-        else:
-            self._behind.pop(dag.run, None)
 
     def _flush_run(self, run: RunId, now: float) -> list[Effect]:
         wall_at = self._wall.at(now)
@@ -635,36 +651,37 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
-    for allotment in dispatcher.assign(now, lambda run: len(dags[run].active) if run in dags else 0, dags):
+    for allotment in dispatcher.assign(now, dags):
         jobs: list[DagJob] = []
         pack_size = 1 if allotment.needs else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
         for waiting in allotment.jobs:
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
-            dag = dags.get(run)
-            open_tasks = [] if dag is None else dag.runnable_on(tasks, allotment.to, allotment.needs)
+            open_tasks = dags[run].sendable(tasks, allotment.needs)
             for _ in range(0 if allotment.needs else len(tasks) - len(open_tasks)):
                 dispatcher.refund(allotment.to)
-            if dag is not None:
-                jobs += dag.make_jobs(open_tasks, allotment.to, now, pack_size)
+            if len(open_tasks) < len(tasks):
+                dispatcher.shares.invalidate(run)
+            jobs += dags[run].make_jobs(open_tasks, allotment.to, now, pack_size)
             agenda.touch(run)
         if allotment.forfeited is not None:  # First, or the node would grant new credit in between.
             effects.append(Send(allotment.to, Forfeited(allotment.forfeited, allotment.backlog)))
-        effects += _messages(dispatcher, dags, jobs, allotment.to, allotment.backlog)
+        effects += _messages(dispatcher, dags, jobs, allotment)
     for to, (run, task) in dispatcher.upcoming():
-        if (dag := dags.get(run)) and dag.is_waiting(task):
+        if (dag := dags.get(run)) and dag.scheduler.states.codes[task] == QUEUED:
             values = dag.blobs.lacking(task, to, dispatcher.members)
             effects += [Send(to, BlobsNeeded(run, values))] if values else []
-    effects += [Send(to, Offer(queues)) for to, queues in dispatcher.offers(now)]
+    effects += [Send(to, offer) for to, offer in dispatcher.offers(now)]
     if dispatcher.with_needs.is_active:
         effects += [Send(to, Wanted(wants)) for to, wants in dispatcher.with_needs.wants(now)]
     return effects
 
 
 def _messages(
-    dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], jobs: Sequence[DagJob], to: NodeId, backlog: int
+    dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], jobs: Sequence[DagJob], allotment: Allotment
 ) -> list[Effect]:
+    to, backlog, priority = allotment.to, allotment.backlog, allotment.priority
     messages: list[Effect] = []
     batch: list[DagJob] = []
     codes: dict[str, bytes] = {}
@@ -677,14 +694,14 @@ def _messages(
         if unknown := [digest for digest in job.payloads if digest not in known]:
             known.update(dict.fromkeys(unknown))
             dag = dags[job.attempt.run]
-            needed = {digest: dag.code(digest) for digest in dispatcher.codes_to_send(to, unknown)}
+            needed = {digest: dag.codes[digest] for digest in dispatcher.codes_to_send(to, unknown)}
             more_bytes += sum(map(len, needed.values()))
         if batch and size_bytes + more_bytes > _MAX_MESSAGE_BYTES:
-            messages.append(Send(to, Work(tuple(batch), codes, backlog)))
+            messages.append(Send(to, Work(tuple(batch), codes, backlog, priority)))
             batch, codes, size_bytes = [], {}, 0
         batch.append(job)
         codes |= needed
         size_bytes += more_bytes
     if batch:
-        messages.append(Send(to, Work(tuple(batch), codes, backlog)))
+        messages.append(Send(to, Work(tuple(batch), codes, backlog, priority)))
     return messages

@@ -48,6 +48,10 @@ class RunLog:
         self.epoch = epoch
         self.next_seq = next_seq
         self.is_lost = False
+        self.written_count = 0
+        """The number of batches that have been completed, also those without entries."""
+        self.backlog_count = 0
+        """The number of entries that the store does not contain yet."""
         self._asks = asks
         self._queue: list[_Pending] = []
         self._in_flight: _Pending | None = None
@@ -67,12 +71,6 @@ class RunLog:
     def is_urgent(self) -> bool:
         """Whether something waits for the new entries."""
         return any(pending.then or pending.checks_ownership for pending in self._queue)
-
-    @property
-    def backlog_count(self) -> int:
-        """The number of entries that the store does not contain yet."""
-        in_flight_count = len(self._in_flight.entries) if self._in_flight else 0
-        return in_flight_count + sum(len(pending.entries) for pending in self._queue)
 
     def add(
         self,
@@ -94,12 +92,18 @@ class RunLog:
             pending = _Pending()
             self._queue.append(pending)
         pending.entries += entries
+        self.backlog_count += len(entries)
         if requests:
             pending.requests += requests
         if then:
             pending.then += then
         pending.size_bytes += size_bytes
         pending.checks_ownership |= checks_ownership
+
+    def barrier(self) -> int:
+        """Force an append. Returns the `written_count` at which it has succeeded, with all entries added so far."""
+        self.add(checks_ownership=True)
+        return self.written_count + self.is_appending + len(self._queue)
 
     def flush(self, wall_at: float) -> list[Effect]:
         """Send the next batch, unless one is being written. `wall_at` is the time in the batch, which is only for
@@ -116,6 +120,7 @@ class RunLog:
         if requests:
             return [self._asks.ask(LogAppend(self.run), *requests)]
         self._in_flight = None
+        self.written_count += 1
         return pending.then
 
     @property
@@ -152,6 +157,8 @@ class RunLog:
                 self._queue.clear()
                 return None, []
             self.next_seq += 1
+            self.backlog_count -= len(batch.entries)
+        self.written_count += 1
         return batch, pending.then
 
     def _forget_asks(self, *held_back: _Pending) -> None:

@@ -7,6 +7,7 @@ memory of the owner; the next one probes again.
 
 from collections.abc import Iterable
 
+from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.run.dagrun import DagRun
 
@@ -33,7 +34,7 @@ class Probes:
         may_not_run = (spec.has_cache or self._is_partial) and bool(self._fold.needs.of(task, spec))
         if not (may_lack or may_not_run):
             return False
-        nodes = self._dispatcher.serving(spec.queue)
+        nodes = self._dispatcher.match(requirements(spec.queue)).nodes
         # A pool must learn what its tasks need before it waits for batch jobs.
         return may_lack or any(node not in self._dispatcher.guests for node in nodes)
 

@@ -63,6 +63,12 @@ class Relay:
         """Whether the workflow run has acknowledged the end of the dag run."""
         return self._has_reported_end and not self._pending
 
+    @property
+    def waiting_tasks(self) -> list[int]:
+        """The tasks that wait for other dag runs."""
+        tasks = [task_of(key) for key, pending in self._pending.items() if pending.signal.action == "join_dags"]
+        return [task for task in tasks if task is not None]
+
     def skip_end(self) -> bool:
         """Do not report the end, because the workflow run knows it. False: other signals must be answered first."""
         self._has_reported_end |= not self._pending
@@ -78,15 +84,15 @@ class Relay:
             return [Send(sender, SignalAnswer(signal.key, {"is_aborted": True}))]
         if signal.action == BEGIN:
             task, settle_s = task_of(signal.key), signal.arguments.get("settle_s")
-            if self.dag.limits and task is not None and isinstance(settle_s, float):
-                self.dag.limits.begin(task, now + max(0.0, settle_s))
+            if self.dag.scheduler.limits and task is not None and isinstance(settle_s, float):
+                self.dag.scheduler.limits.begin(task, now + max(0.0, settle_s))
             return [Send(sender, SignalAnswer(signal.key, {}))]
         if signal.action == CONFIRM:
             if self._is_current(signal.key):  # This owner may be outdated too, which the log shows.
                 self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))], checks_ownership=True)
             return []
         if signal.action == "flush":
-            self.dag.write_provenance(None)
+            self.dag.writer.write_provenance(None)
             self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))])
             return []
         if signal.action not in (*_FORWARDED, "is_dag_stopped"):

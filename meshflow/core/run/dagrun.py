@@ -86,6 +86,8 @@ class Step(Struct):
     ended: tuple[TaskEnded, ...] = ()
     unknown_limits: tuple[str, ...] = ()
     """Names in a `limit` that do not belong to successors of the task."""
+    blocked: tuple[int, ...] = ()
+    """Tasks that may have been ready, and may be so no longer: an input is made again, or the run stops."""
 
 
 NOTHING = Step()
@@ -98,7 +100,7 @@ def merge_steps(steps: Sequence[Step]) -> Step:
         return NOTHING
     ready = [task for step in steps for task in step.ready]
     ended = [end for step in steps for end in step.ended]
-    return Step(tuple(sorted(ready)), tuple(ended), tuple([name for step in steps for name in step.unknown_limits]))
+    return Step(tuple(sorted({*ready})), tuple(ended), tuple([name for step in steps for name in step.unknown_limits]))
 
 
 class DagRun(TaskGraph):
@@ -472,17 +474,18 @@ class DagRun(TaskGraph):
         is_lost = not entry.is_remade and entry.changed is None
         if entry.changed is not None:
             self.temporaries.changed.pop(entry.changed, None)
+        blocked = [] if entry.reader is None else [entry.reader]
         for task in entry.tasks:
             has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
             is_held = task in self.ends and bool(self.ends[task].value.holder)
             if (has_rows or is_held) if is_lost else self.has_result(task):
                 self.losses[task] += is_lost
-                self._reopen(task, is_held=is_held)
+                blocked += self._reopen(task, is_held=is_held)
             if entry.is_remade and not self.tasks.shapes[task].is_remover:
                 self.temporaries.remade[task] = self.removals(task)
                 if entry.reader is not None and not self.states[task].is_final:
                     self._add_edge(task, entry.reader, AFTER_SLOT)
-        return Step(ready=tuple(sorted(task for task in entry.tasks if self.is_open(task))))
+        return Step(tuple(sorted({task for task in entry.tasks if self.is_open(task)})), blocked=tuple(blocked))
 
     def removals(self, maker: int) -> int:
         """The number of attempts that the remover of its temporary outputs has had."""
@@ -499,7 +502,8 @@ class DagRun(TaskGraph):
         self._pending_children[parent] += 1
         self._pending_parents[child] += not self._is_complete(parent)
 
-    def _reopen(self, task: int, *, is_held: bool) -> None:
+    def _reopen(self, task: int, *, is_held: bool) -> list[int]:
+        """Returns the tasks that wait for this one again."""
         has_rows = task in self._instances
         self.ends.pop(task, None)
         self.rows.need(task)
@@ -523,6 +527,7 @@ class DagRun(TaskGraph):
             waiting += self._successors(mapped) if self._pending_instances[mapped] == 1 else ()
         for child in waiting:
             self._pending_parents[child] += 1
+        return waiting
 
     def _note_large(self, task: int, rows: Sequence[Value]) -> None:
         """If a split has left rows in blobs, its inputs stay known, and a blob that it has written is only needed for
@@ -755,4 +760,4 @@ class DagRun(TaskGraph):
                 end = replace(unstarted, task=task)
                 self._become_final(end)
                 ended.append(end)
-        return Step(self.ready(), tuple(ended)) if ended or self._cleanups else NOTHING
+        return Step(self.ready(), tuple(ended), blocked=(*self._cleanups,)) if ended or self._cleanups else NOTHING

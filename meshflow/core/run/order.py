@@ -8,7 +8,7 @@ Invariant: the work for a task does not grow with the size of the dag.
 Source: depth-first scheduling, which needs memory in proportion to the number of slots (Blumofe and Leiserson 1999).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from meshflow.core.run.dagrun import DagRun
 
@@ -41,3 +41,10 @@ def blockers(run: DagRun, waiting: Iterable[int]) -> list[int]:
 def memory_blockers(run: DagRun, task: int) -> list[int]:
     """The open tasks that keep the value of this task in memory, because its successors wait for them too."""
     return blockers(run, run.first_consumers(task, _MAX_VISITED)) if task in run.held else []
+
+
+def blockers_of_instances(run: DagRun, instances: Collection[int]) -> list[int]:
+    """For the new instances of a map that follows several maps: the open tasks that keep their inputs in memory."""
+    if not instances or len(run.followed(run.mapped_of(next(iter(instances))))) < 2:
+        return []
+    return blockers(run, [each for each in instances if frees_memory(run, each)])

@@ -40,9 +40,3 @@ def run_ended(state: State, outcome: Outcome, notes: tuple[Note, ...]) -> RunEnd
     if outcome is PLAIN and not notes:
         return RunEnded(state)
     return with_outcome(RunEnded(state), replace(outcome, notes=merged(notes, outcome.notes)))
-
-
-def with_note(reason: str, note: str) -> str:
-    """A reason with a note in brackets at the end of its first line, unless it has this already."""
-    summary, newline, traceback = reason.partition("\n")
-    return reason if not note or summary.endswith(f"({note})") else f"{summary} ({note}){newline}{traceback}"

@@ -13,6 +13,8 @@ Invariants:
    its jobs. It is granted in steps of at least a quarter.
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
+4. Of the owners that need credit, only those with the highest priority get some. Clients always take their turns,
+   because tasks of any priority may wait for their calls.
 
 Source: TCP's window, and when it is worth sending (RFC 1122, 4.2.3.3); the share of each node is that of guided
 self-scheduling (Polychronopoulos & Kuck 1987).
@@ -34,6 +36,8 @@ class _Owner(Struct, frozen=False):
     share: int = 0
     """The number of jobs that wait at this owner for each node, rounded up. If it is not 0, the owner needs credit. It
     becomes 0 when the owner gets some."""
+    priority: int | None = None
+    """The highest priority of these jobs; None: the owner is a client."""
     passed_count: int = 0
     """How often others have got credit since it began to need some."""
     turn: int = 0
@@ -67,11 +71,12 @@ class Credit:
         self._last: NodeId | None = None
         self._withdraw_at = math.inf
 
-    def offered(self, owner: NodeId, share: int) -> None:
+    def offered(self, owner: NodeId, share: int, priority: int | None = 0) -> None:
         """The owner has `share` jobs for each node. If it already had credit for them, it has not received this, or its
         message was lost, so the totals are sent again. With 0 it has no more jobs, and its remaining credit goes to
         others at once."""
         entry = self._owners.setdefault(owner, _Owner())
+        entry.priority = priority
         self._note_backlog(owner, share)
         self._note_share(owner, entry, share)
         if not entry.share:
@@ -80,11 +85,14 @@ class Credit:
             self._unsent[owner] = entry
             entry.granted_at = math.inf
 
-    def arrived(self, owner: NodeId, count: int, share: int) -> None:
-        """This number of jobs has arrived from the owner. `share` is as in `offered`; 0: no more jobs wait there."""
+    def arrived(self, owner: NodeId, count: int, share: int, priority: int | None = None) -> None:
+        """This number of jobs has arrived from the owner. `share` is as in `offered`; 0: no more jobs wait there.
+        `priority` is that of the waiting jobs; None: it has not changed."""
         entry = self._owners.get(owner)
         if entry is not None:
             entry.received += count
+            if priority is not None and entry.priority is not None:
+                entry.priority = priority
             self._note_backlog(owner, share)
             self._note_share(owner, entry, share)
             self._last = owner
@@ -181,7 +189,11 @@ class Credit:
                 self._add_credit(self._last, last, spare, now)
 
     def _distribute(self, spare: int, ahead: int, now: float) -> None:
-        line = sorted(self._demanding.items(), key=lambda item: (item[0] in self._unused, item[1].turn))
+        line, count_before = [*self._demanding.items()], len(self._demanding)
+        if len(line) > 1:
+            top = max([entry.priority for _, entry in line if entry.priority is not None], default=0)
+            line = [(owner, entry) for owner, entry in line if entry.priority in (top, None)]  # invariant 4
+            line.sort(key=lambda item: (item[0] in self._unused, item[1].turn))
         share, odd = divmod(spare, len(line))
         for index, (owner, entry) in enumerate(line):
             count = share
@@ -195,7 +207,7 @@ class Credit:
             self._ahead += more
             if count + more:
                 self._add_credit(owner, entry, count + more, now)
-        for entry in self._demanding.values() if len(self._demanding) < len(line) else ():
+        for entry in self._demanding.values() if len(self._demanding) < count_before else ():
             entry.passed_count += 1
 
     def _withdraw(self, count: int, now: float) -> int:

@@ -166,14 +166,14 @@ class Worker:
         is_over = not self._held and self._signals.is_empty
         return not self._outboxes and (is_over or (is_last and len(self._held) == self._signals.lent_count))
 
-    def offered(self, sender: NodeId, share: int) -> None:
+    def offered(self, sender: NodeId, share: int, priority: int | None = 0) -> None:
         """An owner offers `share` jobs for each node."""
-        self._credit.offered(sender, share)
+        self._credit.offered(sender, share, priority)
 
     def work(self, sender: NodeId, work: Work, now: float) -> None:
         """Jobs have arrived. A job that is already here is a repeated one and changes nothing."""
         if not (work.jobs and work.jobs[0].needs):
-            self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog)
+            self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog, work.priority)
             self.bookings.was_last, self._plain_until = False, -math.inf
         self._codes.add(work.codes)
         for job in work.jobs:

@@ -35,13 +35,21 @@ class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
 
-def settle_batch(ended: CallResults, try_again: Callable[[Call, Outcome], bool] = lambda *_: False) -> int:
+def settle_batch(
+    ended: CallResults,
+    try_again: Callable[[Call, Outcome], bool] = lambda *_: False,
+    succeeded: Callable[[Call], None] = lambda _: None,
+) -> int:
     """Pass the results of a batch to its calls. Returns the number of calls that were made, without a `held` one.
-    `try_again` gets each failed call with its outcome, and returns whether it waits again."""
-    count = 0
+    `try_again` gets each failed call with its outcome, and returns whether it waits again. `succeeded` gets the first
+    of any successive calls that have returned."""
+    count, was_result = 0, False
     try:
         packed = ended.results or unpack_flat(ended.value)
         for call, (is_result, value) in zip(ended.calls, load_results(packed), strict=False):
+            if is_result and not was_result:
+                succeeded(call)
+            was_result = is_result
             if is_result or not try_again(call, failure_outcome(packed[count], value)):
                 settle(call, is_result, value)
             count += 1

@@ -39,7 +39,7 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.caller.outcomes import CallResults
-from meshflow.core.dispatch.dispatch import plain_queue
+from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.run import notes
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId
@@ -57,7 +57,6 @@ from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswer
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
-from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
@@ -185,9 +184,9 @@ class ClientLoop:
         """The time at which a process last sent results while it had further calls."""
         self._flush_events: list[threading.Event] = []
         """These events are set when all idle leases have ended."""
-        self._unserved: dict[str, int] = {}
+        self._unserved: dict[Constraints, int] = {}
         """The number of consecutive checks at which no node served a queue."""
-        self._unmet: set[tuple[str, str]] = set()
+        self._unmet: set[Constraints] = set()
         self._start(members)
 
     def _start(self, members: Sequence[Member]) -> None:
@@ -642,22 +641,21 @@ class ClientLoop:
                 caller.ended.append(each)
             elif each.reason:
                 for call in each.calls:
-                    if not (each.node and caller.retry(each.node, call, time.monotonic())):
+                    if not (each.outcome and caller.retry(each.node, call, each.outcome, time.monotonic())):
                         settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
             else:
                 self._settle_batch(each)
+        while caller.faults.notes:
+            _LOG.warning("%s", caller.faults.notes.pop(0))
         if not self._is_nested:
             self._results.deliver()
 
     def _settle_batch(self, ended: CallResults) -> None:
-        def try_again(call: Call, outcome: Outcome) -> bool:
-            may_repeat = not call.function.at_most_once
-            is_misfit = outcome.cause is Cause.UNLOADABLE or (outcome.cause is Cause.MISSING_PACKAGE and may_repeat)
-            is_handed_back = is_misfit and self._caller.hand_back(ended.node, (call,), outcome.summary)
-            return is_handed_back or self._caller.retry(ended.node, call, time.monotonic())
-
-        count = settle_batch(ended, try_again)
+        caller, now = self._caller, time.monotonic()
+        succeeded = partial(caller.succeeded, ended.node, now=now)
+        count = settle_batch(ended, partial(caller.retry, ended.node, now=now), succeeded)
         if (held := ended.held) is not None and count < len(ended.calls):
+            succeeded(ended.calls[count])
             holder = self._by_id.get(held.value.holder)
             is_near = holder is not None and self._caller.lease_supply.is_local(holder)
             self._results.adopt(ended.calls[count], held, holder, is_near=is_near)
@@ -732,16 +730,20 @@ class ClientLoop:
                     self._fail_waiters(problem)
         self._warn_of_needs()
         coming = {queue for member in self._members for queue in member.pool_queues}
-        unserved = {queue: count for queue, count in self._caller.unserved.items() if queue not in coming}
-        self._unserved = {queue: self._unserved.get(queue, 0) + 1 for queue in unserved}
-        for queue in [queue for queue, count in self._unserved.items() if count == _WARN_AFTER]:
+        unserved = {
+            each: count
+            for each, count in self._caller.unserved.items()
+            if each.needs_permanent_node or each.queue_option not in coming
+        }
+        self._unserved = {each: self._unserved.get(each, 0) + 1 for each in unserved}
+        for constraints in [each for each, count in self._unserved.items() if count == _WARN_AFTER]:
             served = "; ".join(f"{member.name} serves {', '.join(member.queues)}" for member in self._members)
             _LOG.warning(
                 "no node serves the queue %r (calls that wait for one: %d); of those that are there, %s%s",
-                queue,
-                unserved[queue],
+                constraints.queue_option,
+                unserved[constraints],
                 served or "there is none",
-                _about_guests(queue),
+                self._about_guests(constraints),
             )
 
     def _warn_of_needs(self) -> None:
@@ -750,22 +752,23 @@ class ClientLoop:
         if unmet and self._unmet.isdisjoint(unmet):
             from meshflow.core.shortfall import shortfall_among  # Few programs need it.
 
-            queue, needs = unmet[0]
+            first = unmet[0]
             permanent = [replace(member, pools=()) for member in self._members if not member.is_guest]
-            able = self._members if queue == plain_queue(queue) else permanent
-            if lack := shortfall_among(needs, plain_queue(queue), able):
-                _LOG.warning("a call waits: it %s%s; start such a node: %s", lack.text, _about_guests(queue), lack.fix)
+            able = permanent if first.needs_permanent_node else self._members
+            if lack := shortfall_among(first.needs, first.queue_option, able):
+                text = lack.text + self._about_guests(first)
+                _LOG.warning("a call waits: it %s; start such a node: %s", text, lack.fix)
         self._unmet.update(unmet)
-        for queue, needs in {*self._caller.wanted} - self._unmet if job_needs.granted else ():
+        for each in {*self._caller.wanted} - self._unmet if job_needs.granted else ():
             from meshflow.core.shortfall import kept_by_parent
 
-            if kept := kept_by_parent(needs, queue, job_needs.granted, self._members):
-                self._unmet.add((queue, needs))
+            if kept := kept_by_parent(each.needs, each.queue_option, job_needs.granted, self._members):
+                self._unmet.add(each)
                 _LOG.warning("a call needs %s, which this task keeps; lower the needs of one, or add a node", kept)
 
-
-def _about_guests(queue: str) -> str:
-    return "" if queue == plain_queue(queue) else "; guests get a call with at_most_once only if it has a duration"
+    def _about_guests(self, constraints: Constraints) -> str:
+        matters = constraints.needs_permanent_node and any(each.is_guest or each.pools for each in self._members)
+        return "; guests get a call with at_most_once only if it has a duration" if matters else ""
 
 
 class Wakeup:

@@ -24,8 +24,8 @@ from meshflow.core.reasons import (
     of_task,
     of_waiting,
     subject_of,
+    waits_of,
     within,
-    within_limits,
 )
 from meshflow.core.run import notes
 from meshflow.core.run.counts import state_of
@@ -86,7 +86,9 @@ class TaskFinder:
 
     def why(self, dag: DagView, place: int, nodes: Sequence[Node]) -> Reason:
         """The reason of a task alone."""
-        return self._dags[dag.name].why(place, nodes, dag.name if len(self._view.dags) > 1 else "")
+        return self._dags[dag.name].why(
+            place, nodes, dag.name if len(self._view.dags) > 1 else "", waits_of(dag, nodes)
+        )
 
 
 def explain_run(
@@ -120,9 +122,8 @@ def explain_run(
         own, each = finder.why(dag, place, nodes), dag.tasks[place]
         if not own.is_over and (error := store_error_of(reports)):
             return of_store(own.subject, error)
-        own = within_limits(dag, own, nodes)
         if with_output and each.state is State.QUEUED and each.node and each.reason and each.next_at is None:
-            text = f"its last attempt, on {each.node}, has ended: {each.reason.splitlines()[0]}"
+            text = f"its last attempt, on {each.node}, has ended: {each.outcome.summary}"
             own = replace(own, because=(*own.because, Reason("note", "note:", text)))
         if not with_output or own.code not in ("failed", "retry_backoff"):
             return within(view, own)
@@ -152,7 +153,7 @@ def _in_detail(run: "RunHandle", view: RunView, reason: Reason, reports: Sequenc
         causes = zip(reason.because, failed, strict=True)
         reason = replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
     elif view.state.is_final:
-        reason = replace(reason, traceback=view.reason.partition("\n")[2])
+        reason = replace(reason, traceback=view.outcome.details)
     elif reason.code != "store_unreachable":
         so_far = (of_task(each, (), subject_of(each, dag if len(view.dags) > 1 else "")) for dag, each in failed)
         reason = replace(reason, because=(*reason.because, *so_far))
@@ -297,15 +298,18 @@ def wait_reasons(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str
 
 def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
     graph = None if dag.spec is None else Dag(dag.spec, dag.tasks)
-    texts: dict[tuple[str, str, bool], str] = {}
-    found = []
+    texts: dict[object, str] = {}
+    found, waits = [], waits_of(dag, nodes)
     for index, task in enumerate(dag.tasks):
         is_building = task.state is State.RUNNING and build_of(task, nodes)
         if is_building or (task.state is State.QUEUED and task.next_at is not None):
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
-            if (key := (task.queue, task.needs, task.at_most_once)) not in texts:
-                texts[key] = within(view, within_limits(dag, of_waiting(task, "", nodes), nodes)).text
+            wait = waits.get(index, task.queue)
+            if (
+                key := (task.queue, task.needs, task.at_most_once, task.limit, wait, task.outcome.summary)
+            ) not in texts:
+                texts[key] = within(view, of_waiting(task, "", nodes, wait)).text
             found.append((task.name, texts[key]))
         elif task.state is State.WAITING and graph is not None and (names := graph.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
@@ -325,11 +329,14 @@ def _names(view: RunView) -> list[str]:
 
 def _node(member: Member, status: NodeStatus | None) -> Node:
     running = () if status is None else tuple([name for _, name, _ in status.running])
-    held = status.owned if status is not None and status.is_behind else ()
     names = (
         {attempt: name for attempt, name, _ in status.running} if status and (status.booked or status.builds) else {}
     )
     booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
     builds = [(names[each], name) for each, name in (status.builds if status else ()) if each in names]
     has = member.resources, (*booked,), member.is_guest, member.pools, (*builds,)
-    return Node(member.name, member.queues, member.slots, running, member.is_draining, held, *has)
+    node = Node(member.name, member.queues, member.slots, running, member.is_draining, False, *has)
+    if status is None:
+        return node
+    owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits or ()}
+    return node._replace(is_behind=status.is_behind, owned=owned, reports_waits=status.waits is not None)

@@ -1,7 +1,7 @@
 """Where the tasks of a run start: in the folder of their user, on the nodes of one pool, and under `strace`.
 
-The nodes of a pool serve a second queue for each of theirs, which nobody else serves (`pools.own_queue`). So owners and
-nodes need not know that a run has chosen a pool.
+The pool is stored in the option `queue` of each task, as users write it: `QUEUE@POOL`. Owners read it into the
+constraints of the task (`core/dispatch/constraints.py`).
 """
 
 import dataclasses
@@ -27,6 +27,8 @@ from meshflow.sources.profiling import digest
 
 _ACCOUNT = re.compile(r"(?:^| )(?:-A|-P|--account)[ =]?(\S+)")
 
+_MAX_PRIORITY = 10**9
+
 _LOG = logging.getLogger(__name__)
 
 
@@ -42,11 +44,28 @@ def placed(submission: Submission, placement: Placement) -> Submission:
     return dataclasses.replace(submission, spec=replace(submission.spec, placement=placement), dags=dags)
 
 
+def prioritized(submission: Submission, priority: int) -> Submission:
+    """The submission with this priority, which is added to that of each task.
+
+    Raises:
+        UsageError: the priority is no whole number, or too large.
+    """
+    if isinstance(priority, bool) or not isinstance(priority, int) or abs(priority) > _MAX_PRIORITY:
+        raise UsageError(
+            f"priority is {priority!r}, but must be a whole number from -{_MAX_PRIORITY} to {_MAX_PRIORITY}"
+        )
+    if priority == submission.spec.priority:
+        return submission
+    dags = {name: replace(dag, spec=replace(dag.spec, priority=priority)) for name, dag in submission.dags.items()}
+    return dataclasses.replace(submission, spec=replace(submission.spec, priority=priority), dags=dags)
+
+
 def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
     """The submission for the place of an earlier one. Raises: as `check_placement`."""
     _warn_of_repeated_limits(submission)
     if spec is None or spec.placement is None:
         return submission
+    submission = prioritized(submission, spec.priority)
     if spec.placement.pool:
         check_placement(submission, spec.placement, mesh)
     return placed(restricted(submission, Part(spec.placement.only, spec.placement.until)), spec.placement)

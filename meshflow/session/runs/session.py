@@ -148,6 +148,7 @@ class Session:
         id: str | None = None,
         here: bool = False,
         pool: str | None = None,
+        priority: int = 0,
         remake: bool = False,
         trace: bool = False,
         only: "Only" = None,
@@ -165,7 +166,7 @@ class Session:
         from meshflow.session.runs.data import save_data
         from meshflow.session.runs.fit_check import warn_of_misfits
         from meshflow.session.runs.part import Part, restricted
-        from meshflow.session.runs.placement import check_placement, placed, remaking
+        from meshflow.session.runs.placement import check_placement, placed, prioritized, remaking
         from meshflow.session.runs.start_times import start_of
         from meshflow.session.runs.unserved_queues import warn_of_unserved_queues
         from meshflow.sources.script import current_folder
@@ -181,7 +182,7 @@ class Session:
         part = self._completed_part(submission, part) if part.only else part
         placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
         check_placement(submission, placement, self.mesh)
-        submission = placed(restricted(submission, part), placement)
+        submission = prioritized(placed(restricted(submission, part), placement), priority)
         submission = remaking(submission) if remake else submission
         record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         if earlier := self._submitted_before(id, record, submission):

@@ -20,6 +20,7 @@ from meshflow.protocol.member import Member, Status, with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, Request
 from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.views.nodes import without_permanent_node
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
@@ -61,21 +62,20 @@ class QueueMonitor:
 
     def check(self) -> None:
         """Warn about queues without nodes, once per queue. If the mesh does not answer, there is no warning."""
-        from meshflow.core.dispatch.dispatch import permanent  # Most runs end before the first check.
-
         try:
             reports = self._mesh.nodes()
             alive = [each.member for each in reports if each.member.status is Status.ALIVE]
             served = _served_queues(with_fallback_queues(alive))
-            served |= {permanent(queue) for member in alive if not member.is_guest for queue in member.queues}
+            only_guests = served.intersection(without_permanent_node(reports, alive))
             waited_for = {queue for each in reports if each.status for queue in each.status.waiting} - served
-            needed = [*_needed_queues(self._mesh, self._run, waited_for)]
+            needed = [*_needed_queues(self._mesh, self._run, waited_for, only_guests)]
         except (NoMesh, StoreUnavailable):
             return
         for queue in dict.fromkeys(needed):
-            if queue not in served and queue not in self._reported:
+            if queue not in served - only_guests and queue not in self._reported:
                 self._reported[queue] = None
-                _LOG.warning("run %s waits on queue %r, %s", self._run, queue, _cause_and_fix(queue, alive))
+                cause = _cause_and_fix(queue, alive, has_only_guests=queue in only_guests)
+                _LOG.warning("run %s waits on queue %r, %s", self._run, queue, cause)
 
 
 def warn_of_unserved_queues(submission: "Submission", mesh: Mesh, reported: set[str]) -> None:
@@ -103,14 +103,14 @@ def _served_queues(members: Sequence[Member]) -> set[str]:
     return {queue for member in members for queue in (*member.queues, *member.pool_queues)}
 
 
-def _cause_and_fix(queue: str, members: Sequence[Member]) -> str:
-    from meshflow.core.dispatch.dispatch import plain_queue
-
+def _cause_and_fix(queue: str, members: Sequence[Member], *, has_only_guests: bool = False) -> str:
+    if has_only_guests:
+        return f"which no node without a lifetime serves; start one: {node_command(queue)}"
     for member in members:
         for pool in member.pools:
             if queue in pool.queues:
                 return f"whose pool {pool.name!r} {pool.activity}; see why: meshflow status"
-    return f"which no node serves; start one: {node_command(plain_queue(queue))}"
+    return f"which no node serves; start one: {node_command(queue)}"
 
 
 def check_intervals() -> Iterator[float]:
@@ -118,25 +118,24 @@ def check_intervals() -> Iterator[float]:
     return (_FIRST_CHECK_S * 2**number for number in count())
 
 
-def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
-    """The queues on which the run or a part of it waits. Queues of tasks count only if they are in `waited_for`."""
-    from meshflow.core.dispatch.dispatch import permanent
-
+def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str], only_guests: set[str]) -> Iterator[str]:
+    """The queues on which the run or a part of it waits. Queues of tasks count only if they are in `waited_for`, or
+    for `at_most_once` tasks in `only_guests`."""
     own = _open_runs(mesh, LoadRun(run))
     for record in [*own, *_open_runs(mesh, ListRuns(is_open=True, parent=run))]:
         if record.state is State.QUEUED:
             yield record.queue
-        elif record.parent is not None and waited_for:
+        elif record.parent is not None and (waited_for or only_guests):
             dag = dag_run_name(record.run).rpartition(":")[0]
             blob = mesh.perform([GetBlob(workflow_of(record.run), f"dag/{dag}")])[0]
             if isinstance(blob, bytes):
                 tasks = wire.decode(DagDefinition, blob).spec.tasks
                 yield from waited_for.intersection(task.queue for task in tasks)
-                yield from waited_for.intersection(permanent(task.queue) for task in tasks if task.at_most_once)
+                yield from only_guests.intersection(task.queue for task in tasks if task.at_most_once)
     if any(record.has_parts for record in own):
         for record in _open_runs(mesh, ListRuns(is_open=True, workflows_only=True)):
             if record.part_of == run:
-                yield from _needed_queues(mesh, record.run, waited_for)
+                yield from _needed_queues(mesh, record.run, waited_for, only_guests)
 
 
 def _open_runs(mesh: Mesh, request: Request) -> list[RunRecord]:

@@ -12,6 +12,7 @@ import math
 import random
 
 from meshflow.protocol.events import RunClaimed, RunLost
+from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Options, Program, define, workflow
@@ -23,6 +24,9 @@ STANDSTILL_S = 15.0
 _END_S = 240.0
 _NOTICE_S = 5.0
 _SLOWNESS, _LAG_S = 5.0, 0.2
+
+_FULL_DISK = Outcome(Cause.RAISED, "OSError: No space left on device", error=ErrorInfo(ErrorKind.HOST, "OSError"))
+_NO_DETECTOR = Outcome(Cause.RAISED, "ValueError: no detector", error=ErrorInfo(ErrorKind.OTHER, "ValueError"))
 
 FAULTS = ("deaf", "deaf-newcomer", "mute", "cut-link", "no-store", "slow", "hanging-disk", "full-disk", "failing")
 
@@ -112,7 +116,7 @@ class BrokenHost:
         elif fault == "hanging-disk":
             life.is_hanging = True
         else:
-            life.error = "OSError: No space left on device" if fault == "full-disk" else "ValueError: no detector"
+            life.error = _FULL_DISK if fault == "full-disk" else _NO_DETECTOR
 
     def _names_victim(self) -> bool:
         nodes = self._cluster.nodes

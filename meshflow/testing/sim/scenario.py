@@ -66,7 +66,7 @@ class Simulation:
     def __init__(self, scenario: Scenario, store: Store | None = None) -> None:
         self.scenario = scenario
         self.cluster = Cluster(scenario.seed, store=store)
-        self.cluster.world.checks_deadlines = True
+        self.cluster.world.checks_deadlines = self.cluster.world.checks_states = True
         if scenario.needs:
             self.cluster.capacity = CAPACITY
         self.final_s = 0.0

@@ -10,6 +10,7 @@ from typing import assert_never
 
 from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
+from meshflow.core.owner.validation import violations
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import (
     AnswerTask,
@@ -139,6 +140,8 @@ class Shell:
         self._perform(self.core.flush(now))
         if self._world.checks_deadlines and (outdated := self.core.timers.outdated()):
             raise Violation(f"node {self.id} would wake up too late for {outdated}")
+        if self._world.checks_states and (found := next(violations(self.core.owner), "")):
+            raise Violation(f"at node {self.id}, {found}")
         if (self.core.is_cut or (self.core.is_drained and self._commits.is_idle)) and self.life.is_alive:
             self._perform(self.core.leave(now))
             self.kill() if self.core.is_cut else self._end()

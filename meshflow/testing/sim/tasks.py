@@ -223,7 +223,7 @@ class Tasks:
         if job.attempt in self._chains:
             self._later(_LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
-            self._later(job.timeout_s, process, lambda process: self._end(process, "timed out"))
+            self._later(job.timeout_s, process, lambda process: self._end(process, Outcome(Cause.TIMEOUT, "timed out")))
 
     def _check_room(self, job: SingleJob) -> None:
         """The processes, with that of this job, have no more than the node. Those that send requests may have lent
@@ -244,7 +244,9 @@ class Tasks:
     def kill(self, attempt: Attempt, reason: str) -> None:
         """End the attempt's process."""
         if attempt in self._processes:
-            self._later(_KILL_S, self._processes[attempt], lambda process: self._end(process, reason))
+            self._later(
+                _KILL_S, self._processes[attempt], lambda process: self._end(process, Outcome(Cause.KILLED, reason))
+            )
         elif attempt in self._waiting or attempt in self._fetching:
             self._withdraw(attempt)
             now = self._world.clock.now
@@ -321,17 +323,16 @@ class Tasks:
         self._flush()
         self._later(_ANSWER_S, process, self._continue)
 
-    def _end(self, process: _Process, killed: str) -> None:
+    def _end(self, process: _Process, killed: Outcome | None) -> None:
         attempt, program, now = process.job.attempt, process.program, self._world.clock.now
         del self._processes[attempt]
         task = (attempt.run, attempt.task)
         memory_bytes = amounts_of(process.job.needs).get(MEMORY, 0)
         is_short = not killed and program.peak_bytes > memory_bytes
-        killed = "it ran out of memory" if is_short else killed
+        killed = Outcome(Cause.OUT_OF_MEMORY, "it ran out of memory") if is_short else killed
         must_fail = not killed and self._world.failures[task] < program.failures
         self._world.failures[task] += must_fail
         state = State.FAILED if killed or must_fail else program.state
-        reason = killed or ("" if state is State.COMPLETED else f"it was told to end as {state.value}")
         execution = process.execution
         execution.ended_at, execution.state = now, state
         value = Value(execution.result) if state is State.COMPLETED else Value()
@@ -340,8 +341,7 @@ class Tasks:
         times = (execution.started_at, now)
         finished = Finished(attempt, state, value, program.limit, "", *times, values)
         if state is not State.COMPLETED:
-            cause = Cause.OUT_OF_MEMORY if is_short else Cause.KILLED if killed else Cause.RAISED
-            finished = with_outcome(finished, Outcome(cause, reason))
+            finished = with_outcome(finished, killed or Outcome(Cause.RAISED, f"it was told to end as {state.value}"))
         if is_short:
             finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)))
         if self._continue_chain(finished, process):

@@ -17,6 +17,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.events import Event
 from meshflow.protocol.messages import Message
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.store.base import Store
 from meshflow.testing.sim.network import Network
@@ -82,6 +83,8 @@ class World:
         """The number of sent messages of each kind, by the names of their classes."""
         self.checks_deadlines = False
         """Whether each turn of a node compares its cached deadlines with the true ones."""
+        self.checks_states = False
+        """Whether each turn of a node validates the states of all its tasks."""
         self._listeners: dict[NodeId, Listener] = {}
         self._addresses: dict[str, NodeId] = {}
         self._broken: dict[tuple[NodeId, NodeId], None] = {}
@@ -190,7 +193,7 @@ class Lifecycle:
     """The factor for the durations of its tasks."""
     is_hanging: bool = False
     """Whether its disk does not answer, so that no task ends."""
-    error: str = ""
+    error: Outcome | None = None
     """The error with which all its tasks fail; empty: none."""
     _waiting: list[Callable[[], None]] = field(default_factory=list)
 

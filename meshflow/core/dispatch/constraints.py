@@ -1,0 +1,115 @@
+"""Placement: the one record that says where a job may run, and the one function that matches it to nodes.
+
+*Requirements* (queue, pool, lifetime, resources) exclude a node for good: a job that no node satisfies waits.
+*Preferences* (health, packages, hosts to avoid) choose the best of the remaining nodes, so they leave at least one.
+The exception is a better node that is being restarted, for which the job waits a limited time (`fits.py`).
+"""
+
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from meshflow.ids import NodeId
+from meshflow.protocol.member import Member, common_ailment
+from meshflow.protocol.resources import DURATION, amounts_of, lacking, total_of
+from meshflow.protocol.software import Grade
+from meshflow.protocol.waits import Mismatch
+
+Avoided = tuple[tuple[str, int], ...]
+"""Ids of nodes and names of hosts, each with a penalty. A node has its own penalty plus that of its host."""
+
+
+class PackageGrades:
+    """How well the packages of each node suit some code. `Fits` updates the grades as nodes answer."""
+
+    def __init__(self, used: Collection[NodeId]) -> None:
+        self.grades: Mapping[NodeId, float] = {}
+        """For the nodes that are known to differ. Lower is better."""
+        self.differences: Mapping[NodeId, str] = {}
+        """How these nodes differ, for people."""
+        self.used = used
+        """The nodes that have had jobs with this code."""
+
+    def grade(self, node: NodeId) -> float:
+        """The grade of a node. A node that differs a little is as good as one that fits."""
+        return max(self.grades.get(node, 0), Grade.NEAR)
+
+    def worst_allowed(self, members: Sequence[Member]) -> float:
+        """No node takes the place of a better one that has had such jobs, and is gone or draining."""
+        present = {member.id for member in members if not member.is_draining}
+        return min((self.grade(node) for node in self.used if node not in present), default=math.inf)
+
+
+class Constraints(NamedTuple):
+    """Where a job may run. Jobs with equal constraints wait in one line of the dispatcher."""
+
+    queue: str
+    pool: str = ""
+    """The pool whose nodes alone may run the job; empty: any node."""
+    needs: str = ""
+    """The resources of the job (`protocol/resources.py`); empty: one slot."""
+    needs_permanent_node: bool = False
+    """Whether the job must not be preempted, which a node with a lifetime might do."""
+    packages: PackageGrades | None = None
+    """None: no node is known to have other packages."""
+    avoided: Avoided = ()
+
+    @property
+    def queue_option(self) -> str:
+        """The queue and the pool as users write them."""
+        return f"{self.queue}@{self.pool}" if self.pool else self.queue
+
+
+@lru_cache(maxsize=1024)
+def parse_queue_option(text: str) -> tuple[str, str]:
+    """The queue and the pool in the option `queue` of a task or a node, which users write as `QUEUE[@POOL]`."""
+    queue, _, pool = text.rpartition("@")
+    return (queue, pool) if queue and pool else (text, "")
+
+
+@lru_cache(maxsize=1024)
+def requirements(queue_option: str, needs: str = "", at_most_once: bool = False) -> Constraints:
+    """The constraints that follow from the options of a task or call. A job with a duration is never preempted,
+    because a node takes the job only if it has that much time left."""
+    return Constraints(*parse_queue_option(queue_option), needs, at_most_once and DURATION not in amounts_of(needs))
+
+
+class Match(NamedTuple):
+    """The result of `match`."""
+
+    nodes: dict[NodeId, None]
+    """The nodes that may get the job, in the order of the members."""
+    mismatches: dict[NodeId, Mismatch]
+    """Why each other node may not."""
+
+
+def match(constraints: Constraints, members: Sequence[Member]) -> Match:
+    """Decide which of the living members may run a job."""
+    mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
+    able = [each for each in members if each.id not in mismatches]
+
+    def prefer(cost: Callable[[Member], float], mismatch: Mismatch, limit: float = math.inf) -> list[Member]:
+        best = min([limit, *map(cost, able)])
+        mismatches.update({each.id: mismatch for each in able if cost(each) > best})
+        return [each for each in able if each.id not in mismatches]
+
+    harmless = ("", common_ailment(members))  # If most nodes have the same problem, their hosts are not the cause.
+    able = prefer(lambda each: each.ailment not in harmless, Mismatch.UNHEALTHY)
+    if packages := constraints.packages:
+        able = prefer(lambda each: packages.grade(each.id), Mismatch.PACKAGES, packages.worst_allowed(members))
+    if penalties := dict(constraints.avoided):
+        able = prefer(lambda each: penalties.get(each.id, 0) + penalties.get(each.host, 0), Mismatch.AVOIDED)
+    return Match({each.id: None for each in able}, mismatches)
+
+
+def _unmet_requirement(constraints: Constraints, member: Member) -> Mismatch | None:
+    if (constraints.queue, constraints.pool) not in map(parse_queue_option, member.queues):
+        return Mismatch.QUEUE
+    if member.is_draining:
+        return Mismatch.DRAINING
+    if constraints.needs_permanent_node and member.is_guest:
+        return Mismatch.LIFETIME
+    if constraints.needs and (not member.resources or lacking(amounts_of(constraints.needs), total_of(member))):
+        return Mismatch.RESOURCES
+    return None

@@ -1,0 +1,138 @@
+"""Starts and ends the attempts of one dag run, and keeps the log, the states and the nodes in step with that.
+
+Invariants:
+1. A task is CHAINED or RUNNING exactly while it has a current attempt (`active_attempts.py`).
+2. The start of an `at_most_once` task is in the log before its job is sent. After that entry, there is no second
+   attempt.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from meshflow.core.owner.jobs import PreparedJob
+from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.owner.stop_notices import stop_messages
+from meshflow.core.owner.task_states import CHAINED
+from meshflow.core.run.packs import start_entry
+from meshflow.core.run.retries import interrupted_entry, lost_entry
+from meshflow.core.worker.backlog import rows_bytes
+from meshflow.ids import NodeId
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.effects import Effect, Emit, Send
+from meshflow.protocol.events import JobRequeued
+from meshflow.protocol.jobs import ChainJob, GroupJob
+from meshflow.protocol.messages import Cancel, Work
+from meshflow.protocol.records import Noted, TaskEnded, TaskStarted, ValuesLost
+
+
+class Attempts:
+    """The attempts of the dag run of `scheduler`. `names` has the names of nodes."""
+
+    def __init__(self, scheduler: DagScheduler, names: Mapping[NodeId, str], max_losses: int) -> None:
+        self.names, self.max_losses = names, max_losses
+        self.cancelled: dict[Attempt, None] = {}
+        """Outdated attempts that were told to end, and must not be adopted later."""
+        self._scheduler = scheduler
+        self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
+
+    # --- starting ---
+
+    def start(self, prepared: PreparedJob, to: NodeId, codes: Mapping[str, bytes], now: float) -> None:
+        """A job goes to a node. If it must wait for the log (invariant 2), the log sends it."""
+        job, _, waits = prepared
+        self._active.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), is_sent=not waits)
+        if isinstance(job, ChainJob):
+            self._scheduler.states.move(job.more, CHAINED)
+        later = [Send(to, Work((job,), {job.payload: codes[job.payload]}, 0))] if waits else []
+        self._scheduler.record(start_entry(job, to), then=later)
+
+    def adopt(self, attempt: Attempt, node: NodeId, now: float) -> bool:
+        """Make an attempt current that a node has already. Its task must have no other. Returns False if the task is
+        neither ready nor behind a current attempt in a chain."""
+        task = attempt.task
+        if self._fold.is_open(task):
+            self._scheduler.unqueue((task,))
+            self._active.put(attempt, node, now)
+            self._scheduler.record(TaskStarted(task, attempt.attempt, attempt.epoch, node))
+            return True
+        parent = None if self._fold.states[task].is_final else self._fold.only_parent(task)
+        if parent is None or not self._active.is_current(attempt._replace(task=parent), node):
+            return False
+        self._active.put(attempt, node, now)
+        self._scheduler.states.move((task,), CHAINED)
+        return True
+
+    def release(self, effects: Sequence[Effect], now: float) -> list[Effect]:
+        """Bring effects up to date that have waited for the log."""
+        released: list[Effect] = []
+        for effect in effects:
+            match effect:
+                case Send(message=Work(jobs=jobs)):
+                    for attempt in [attempt for job in jobs for attempt in job.attempts]:
+                        self._active.note_sent(attempt, now)
+                case Send(to=node, message=Cancel(attempts=attempts)):  # In a chain, an attempt may be current again.
+                    stale = tuple(attempt for attempt in attempts if not self._active.is_current(attempt, node))
+                    effect = Send(node, Cancel(stale))
+            released.append(effect)
+        return released
+
+    # --- ending ---
+
+    def remove(self, task: int) -> bool:
+        """Remove the current attempt of a task. Returns whether it has started: then the caller must call `end`."""
+        self._active.take(task)
+        if task in self._fold.started_on:
+            return True
+        self._scheduler.reschedule(task)
+        return False
+
+    def end(self, end: TaskEnded, retry_at: float | None = None, lost_inputs: tuple[int, ...] = ()) -> list[Effect]:
+        """Log the end of a removed attempt. A further attempt waits until `retry_at`, and until the tasks
+        `lost_inputs` have run again."""
+        effects = self.log_end(end)
+        if lost_inputs:
+            self._scheduler.record(ValuesLost(lost_inputs))
+        if end.retry:
+            self._scheduler.reschedule(end.task, retry_at)
+        return effects
+
+    def log_end(self, end: TaskEnded) -> list[Effect]:
+        """As `end`, but the caller must reschedule the task."""
+        stop, size_bytes = self._fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels) + len(end.needs)
+        if rows := end.rows or end.new_rows:
+            size_bytes += rows_bytes(rows) + sum(map(len, (end.inputs or {}).values()))
+        for name in self._scheduler.record(end, size_bytes).unknown_limits:
+            self._log.add(Noted(f"limit names {name!r}, which is no successor of the task; it is ignored", end.task))
+        return [] if self._fold.stop is stop else self.stop_messages()
+
+    def lose(
+        self, task: int, why: str, needs: str = "", *, is_preempted: bool = False, is_excused: bool = False
+    ) -> list[Effect]:
+        """End the current attempt of a task without a report. The other arguments are those of `lost_entry`."""
+        attempt, node = self._active.get(task)
+        if not self.remove(task):
+            return []
+        name = self.names.get(node, node)
+        if is_preempted and self._fold.tasks.shapes[task].resumes:
+            end = interrupted_entry(attempt, self._fold, name)
+        else:
+            end = lost_entry(attempt, why, self._fold, name, self.max_losses, needs, is_excused=is_excused)
+        requeued = JobRequeued(attempt.run, self._fold.tasks.names[task], attempt.attempt, node, end.reason)
+        return [Emit(requeued), *self.end(end)]
+
+    def take_back(self, tasks: Sequence[int], why: str) -> list[Effect]:
+        """End the current attempts of these tasks, through no fault of theirs, and tell their nodes."""
+        effects: list[Effect] = []
+        for task in [task for task in tasks if task in self._active]:
+            attempt, node = self._active.get(task)
+            effects += self.lose(task, why, is_excused=True)
+            self.cancel((attempt,), node)
+        return effects
+
+    def cancel(self, attempts: tuple[Attempt, ...], node: NodeId) -> None:
+        """Tell a node to end outdated attempts, once the log says why. Until then, another owner may need them."""
+        self.cancelled.update(dict.fromkeys(attempts))
+        self._log.add(then=[Send(node, Cancel(attempts))])
+
+    def stop_messages(self, *nodes: NodeId) -> list[Effect]:
+        """If the run is stopping, tell these nodes, or all nodes with attempts."""
+        return [] if self._fold.is_cleaning_up else stop_messages(self._log.run, self._fold.stop, self._active, *nodes)

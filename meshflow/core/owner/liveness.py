@@ -1,0 +1,166 @@
+"""Finds the attempts of one dag run that will never be reported: their node is gone, has lost them, or is stuck.
+
+Nodes send lists of their attempts as heartbeats, and a silent node is asked for its list.
+
+Invariants:
+1. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
+   its reports when it is a member again.
+2. A change of the owner costs a task no loss, unless a node is gone with it for the first time, which the task may
+   have killed.
+3. A task whose node does not know of its attempt is UNLOGGED until an append succeeds. Another owner may have
+   completed the task while this one was cut off.
+"""
+
+import math
+from collections.abc import Sequence
+
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.lifetime import needs_after_cut
+from meshflow.core.owner.absent_nodes import AbsentNodes
+from meshflow.core.owner.attempts import Attempts
+from meshflow.core.owner.owner_settings import OwnerSettings
+from meshflow.core.owner.receipts import Receipts
+from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.owner.takeover import Takeover
+from meshflow.core.owner.task_placement import TaskPlacement
+from meshflow.core.run.lineage import with_lost_inputs
+from meshflow.ids import NodeId
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.effects import Effect, Send
+from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
+from meshflow.protocol.messages import Cancel, Owned
+from meshflow.protocol.records import Noted, ValuesLost
+
+
+class Liveness:
+    """Watches the nodes that have attempts of the dag run of `scheduler`."""
+
+    def __init__(
+        self,
+        scheduler: DagScheduler,
+        attempts: Attempts,
+        takeover: Takeover,
+        placement: TaskPlacement,
+        dispatcher: Dispatcher,
+        receipts: Receipts,
+        settings: OwnerSettings,
+    ) -> None:
+        self.absent = AbsentNodes(scheduler.fold, scheduler.active)
+        self._scheduler, self._attempts, self._takeover, self._placement = scheduler, attempts, takeover, placement
+        self._dispatcher, self._receipts, self._settings = dispatcher, receipts, settings
+        self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
+        self._asked_at = -math.inf
+
+    # --- lists of attempts ---
+
+    def awaits(self, node: NodeId) -> bool:
+        """Whether it matters if the node lists no attempt of this run."""
+        return self._takeover.inquiry.awaits(node) or self._active.has(node)
+
+    def on_holding(
+        self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool = True
+    ) -> list[Effect]:
+        """A node lists its attempts of this run: adopt unknown ones, cancel outdated ones, and declare missing ones
+        lost. Unless the list answers this owner, the node may still report to the previous one."""
+        if self.absent.is_awaited(sender):  # invariant 1
+            return []
+        self._active.note_contact(sender, now)
+        effects = self._adopt_or_cancel(sender, listed, now)
+        if is_answer or listed:
+            self._takeover.inquiry.settle(sender)
+        epoch = 0 if self._takeover.inquiry.awaits(sender) else self._log.epoch
+        if missing := self._active.missing(sender, listed, epoch, now, is_answer=is_answer):
+            effects += self._lose_missing(sender, [self._active.get(task)[0] for task in missing])
+        return effects + self._attempts.stop_messages(sender)
+
+    def _adopt_or_cancel(self, node: NodeId, listed: Sequence[Attempt], now: float) -> list[Effect]:
+        epoch = self._log.epoch  # A later owner decides about the attempts of a later epoch.
+        unknown = [each for each in listed if each.epoch <= epoch and not self._active.is_current(each, node)]
+        effects: list[Effect] = []
+        for attempt in filter(self._takeover.supersedes, unknown):
+            effects += self._attempts.lose(attempt.task, "the last owner has given it up", is_excused=True)
+        stale = tuple([attempt for attempt in unknown if not self._takeover.adopt(attempt, node, now)])
+        if stale and (self._log.is_idle or any(attempt not in self._attempts.cancelled for attempt in stale)):
+            self._attempts.cancel(stale, node)
+        return effects
+
+    def _lose_missing(self, node: NodeId, missing: Sequence[Attempt]) -> list[Effect]:
+        effects: list[Effect] = []
+        if started := tuple([attempt for attempt in missing if attempt.task in self._fold.started_on]):
+            self._scheduler.hold_until_logged([attempt.task for attempt in started])  # invariant 3
+            if self._dispatcher.is_member(node):  # The question may have overtaken their jobs.
+                effects.append(Send(node, Cancel(started, are_lost=True)))
+        for attempt in missing:
+            is_inherited = attempt.epoch < self._log.epoch
+            effects += self._attempts.lose(attempt.task, "its node does not know of it", is_excused=is_inherited)
+        return effects
+
+    def ask_silent(self, now: float) -> list[Effect]:
+        """Ask the nodes for their lists that have not mentioned their attempts for some time."""
+        self._asked_at = now
+        silent = self._active.ask(now - self._settings.silent_s, now)
+        return [Send(node, Owned(self._log.run, self._log.epoch)) for node in silent]
+
+    def deadline(self) -> float:
+        """When `ask_silent` is next due."""
+        return max(self._active.earliest_contact_at + self._settings.silent_s, self._asked_at + self._settings.resend_s)
+
+    # --- stuck attempts ---
+
+    def on_stuck(self, sender: NodeId, stuck: Sequence[tuple[Attempt, str]]) -> list[Effect]:
+        """These attempts make no progress, each for a cause. Give up the attempts that another host can make."""
+        effects: list[Effect] = []
+        if any(cause == SLOW_INPUT and attempt.run == self._log.run for attempt, cause in stuck):
+            self._recompute_values_on([node for node in self._dispatcher.ailing(NO_LINK) if node != sender])
+        for attempt, cause in stuck:
+            if self._active.is_current(attempt, sender) and self._can_do_better(attempt.task, sender, cause):
+                effects += self._attempts.take_back([attempt.task], f"it was given up, because its node {cause}")
+        return effects
+
+    def _can_do_better(self, task: int, node: NodeId, cause: str) -> bool:
+        # An unhealthy node does not get the task again, and an input that is recomputed will arrive quickly.
+        is_solved = node in self._dispatcher.ailing(cause) if self._fold.is_open(task) else cause == SLOW_INPUT
+        if is_solved and self._dispatcher.has_hosts and self._placement.candidates(task):
+            return True
+        return self._placement.avoid(task, node)
+
+    def _recompute_values_on(self, holders: Sequence[NodeId]) -> None:
+        """Declare the needed values on these nodes lost, if other nodes can make them."""
+        fold = self._fold
+        tasks = [task for task, value in fold.held.items() if value.holder in holders] if holders else ()
+        tasks = [task for task in tasks if any(not fold.states[each].is_final for each in fold.consumers(task))]
+        rerun = with_lost_inputs(fold, tasks)
+        if rerun and all(self._placement.candidates(task) and not fold.losses[task] for task in rerun):
+            self._scheduler.record(ValuesLost(rerun))
+
+    # --- members ---
+
+    def node_gone(self, node: NodeId) -> list[Effect]:
+        """A node is dead. Its attempts are lost."""
+        self._takeover.inquiry.settle(node)
+        self._receipts.gone(node)
+        self.absent.gone(node)
+        effects: list[Effect] = []
+        for task, attempt in self._active.at(node):
+            if is_repeated := (task, node) in self._fold.lost_on:
+                self._placement.avoid(task, node)
+            is_excused = is_repeated and attempt.epoch < self._log.epoch  # invariant 2
+            effects += self._attempts.lose(task, "its node is gone", is_excused=is_excused)
+        return effects
+
+    def node_back(self, node: NodeId, now: float) -> bool:
+        """A node is a member, perhaps again. Returns whether attempts that were lost with the node go on."""
+        if resumed := self.absent.back(node):
+            self._log.add(Noted(f"node {self._attempts.names.get(node, node)} is back, and its attempts go on"))
+        for attempt in resumed:
+            self._attempts.adopt(attempt, node, now)
+        return bool(resumed)
+
+    def guest_left(self, guest: Member, now: float) -> list[Effect]:
+        """A node with a lifetime has left, and has preempted its attempts. Their tasks get more time."""
+        effects: list[Effect] = []
+        for task, _ in self._active.at(guest.id):
+            needs = self._fold.needs.of(task, self._fold.tasks.shapes[task])
+            more = needs_after_cut(needs, now - self._active.sent_at(task), guest.lifetime_s)
+            effects += self._attempts.lose(task, "its node was stopped, or its time was over", more, is_preempted=True)
+        return effects + self.node_gone(guest.id)

@@ -1,0 +1,178 @@
+"""Turns the reports of nodes about the attempts of one dag run into entries of its log.
+
+Invariant: a report about an attempt that is not current (`active_attempts.py`) is acknowledged and discarded.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import assert_never
+
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.owner.attempts import Attempts
+from meshflow.core.owner.blob_tracker import BlobTracker
+from meshflow.core.owner.ranking import Ranking
+from meshflow.core.owner.receipts import Receipts
+from meshflow.core.owner.remakes import Recall, Remakes
+from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.owner.task_placement import TaskPlacement
+from meshflow.core.run.chains import ChainLength
+from meshflow.core.run.packs import end_entry, split_completed
+from meshflow.core.run.retries import finished_entry, is_declined, out_of_memory_entry, retry_wait_s, returned_entry
+from meshflow.ids import NodeId
+from meshflow.protocol.effects import Effect, Emit
+from meshflow.protocol.events import ResultDiscarded
+from meshflow.protocol.messages import Completed, Finished, Output, Reports, Returned
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, Value
+from meshflow.protocol.structs import replace
+
+
+class ReportHandler:
+    """Accepts the reports for the dag run of `scheduler`."""
+
+    def __init__(
+        self,
+        scheduler: DagScheduler,
+        attempts: Attempts,
+        placement: TaskPlacement,
+        dispatcher: Dispatcher,
+        blobs: BlobTracker,
+        ranking: Ranking,
+        chain_length: ChainLength,
+    ) -> None:
+        self.receipts = Receipts()
+        self.list_lengths: dict[int, int] = {}
+        """The lengths of the lists that tasks have returned. They are only a hint for pools, and not in the log."""
+        self._scheduler, self._attempts, self._placement, self._dispatcher = scheduler, attempts, placement, dispatcher
+        self._blobs, self._ranking, self._chain_length = blobs, ranking, chain_length
+        self._fold, self._active = scheduler.fold, scheduler.active
+        self._remakes = Remakes(scheduler.fold)
+
+    def accept(self, sender: NodeId, message: Reports, now: float) -> list[Effect]:
+        """Process the reports that are new. After a missing report, accept none, so that they are sent again."""
+        effects: list[Effect] = []
+        for report in self.receipts.take(sender, message):
+            match report:
+                case Finished():
+                    effects += self._finished(sender, report, now)
+                case Completed():
+                    effects += self._pack_completed(sender, report, now)
+                case Output(chunk=chunk):
+                    self._scheduler.log.add(requests=[chunk], size_bytes=len(chunk.data))
+                case Returned():
+                    effects += self._returned(sender, report)
+                case _:
+                    assert_never(report)
+        self._active.note_contact(sender, now)
+        return effects
+
+    def recall_outdated(self) -> list[Effect]:
+        """After a claim: repeat the tasks whose temporary inputs the log shows to have changed."""
+        return self._recall(self._remakes.outdated())
+
+    def _finished(self, sender: NodeId, report: Finished, now: float) -> list[Effect]:
+        attempt, task, stop = report.attempt, report.attempt.task, self._fold.stop
+        if not self._active.is_current(attempt, sender):
+            self._blobs.discard(task, report.value)
+            return [Emit(ResultDiscarded(*attempt, sender))]
+        if report.state is State.CANCELLED and stop is not Stop.CANCEL:
+            why = "an owner that did not count it had it ended"
+            return self._attempts.lose(task, why, is_preempted=True, is_excused=True)
+        if report.state is State.FAILED and stop is Stop.NONE and self._hand_back(sender, report):
+            return self._returned(sender, Returned(attempt))
+        if not self._attempts.remove(task):  # The result of the previous task in the chain is invalid.
+            return [Emit(ResultDiscarded(*attempt, sender))]
+        if is_declined(report):
+            return self._declined(report)
+        if report.files:
+            self._blobs.files.note(sender, report.files)
+        self._blobs.freed = sender
+        end = finished_entry(report, self._fold, self._attempts.names.get(sender, sender))
+        self._ranking.note_end(end)
+        if end.state is State.COMPLETED:
+            return self._completed(sender, report, end, now)
+        if end.state is State.FAILED:
+            return self._failed(sender, report, end, now)
+        return self._attempts.end(end)
+
+    def _hand_back(self, sender: NodeId, report: Finished) -> bool:
+        """Whether the node could not load the task, and another node is left to try."""
+        outcome, task = read_outcome(report), report.attempt.task
+        return outcome.cause is Cause.UNLOADABLE and self._placement.hand_back(task, sender, outcome.summary)
+
+    def _completed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
+        self._chain_length.note_duration(end.ended_at - end.started_at)
+        self._placement.completed((end.task,), sender, now)
+        if report.length:
+            self.list_lengths[end.task] = report.length
+        effects = self._attempts.log_end(end)
+        if end.rows:
+            effects += [] if end.follows else self._end_kept(end, report.kept)
+            self._scheduler.make_ready(self._fold.open_of(self._fold.instances(end.task)))
+        if end.temporary is not None:
+            effects += self._recall(self._remakes.after(end))
+        return effects
+
+    def _failed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
+        task, spec = end.task, self._fold.tasks.shapes[end.task]
+        outcome = read_outcome(report)
+        if outcome.cause is Cause.OUT_OF_MEMORY:
+            end = out_of_memory_entry(end, self._fold, self._dispatcher.with_needs.totals(spec.queue))
+        elif self._placement.failed(task, sender, outcome, now):
+            end = replace(end, retry=True, is_excused=True)
+        if not end.retry:
+            if remark := self._placement.faults.earlier_error(self._placement.forget(task)):
+                end = with_outcome(end, read_outcome(end).with_remark(remark))
+            return self._attempts.end(end)
+        delay_s = 0.0 if end.needs or end.is_excused else retry_wait_s(spec, self._fold.failures[task] + 1)
+        return self._attempts.end(end, now + delay_s)
+
+    def _declined(self, report: Finished) -> list[Effect]:
+        """A probe has found no result, or a split needs all rows."""
+        task = report.attempt.task
+        effects = self._attempts.log_end(finished_entry(report, self._fold, ""))
+        if report.temporary is not None:
+            self._placement.probes.examined[task] = None
+            effects += self._recall(self._remakes.for_reader(task, report.temporary.absent))
+        self._scheduler.reschedule(task)
+        return effects
+
+    def _end_kept(self, split: TaskEnded, kept: Sequence[TaskEnded]) -> list[Effect]:
+        """Log the ends of the instances that their split has answered from receipts."""
+        instances, effects = self._fold.instances(split.task), list[Effect]()
+        for each in kept:
+            if 0 <= each.task < len(instances) and self._fold.is_open(task := instances[each.task]):
+                fields = Value(each.value.inline, size_bytes=len(each.value.inline)), each.limit, each.reason
+                end = TaskEnded(task, 1, State.COMPLETED, *fields, each.started_at, each.ended_at, split.node)
+                end = replace(end, dependencies=each.dependencies, temporary=each.temporary, facts=each.facts)
+                self._scheduler.record(end, len(end.value.inline) + len(end.dependencies))
+                effects += self._recall(self._remakes.after(end))
+        return effects
+
+    def _recall(self, recalls: Iterable[Recall]) -> list[Effect]:
+        effects: list[Effect] = []
+        for tasks, why, entry in recalls:
+            self._placement.probes.forget(tasks)
+            effects += self._attempts.take_back(tasks, why)
+            self._scheduler.record(entry)
+            effects += self._attempts.stop_messages() if isinstance(entry, StopAsked) else []
+        return effects
+
+    def _pack_completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:
+        if not self._fold.started_on.keys() >= set(report.tasks):  # In a chain, each end starts the next task.
+            return [effect for each in split_completed(report) for effect in self._finished(sender, each, now)]
+        name = self._attempts.names.get(sender, sender)
+        end, stale = end_entry(report, lambda first, tasks: self._active.take_pack(sender, first, tasks), name)
+        if end.tasks:
+            self._ranking.note_end(end)
+            self._placement.completed(end.tasks, sender, now)
+            self._scheduler.record(end, sum(map(len, end.values)))
+        return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
+
+    def _returned(self, sender: NodeId, report: Returned) -> list[Effect]:
+        if report.lacks_code:
+            self._dispatcher.forget_codes(sender)
+        if not self._active.is_current(report.attempt, sender) or not self._attempts.remove(report.attempt.task):
+            return []
+        end, lost_inputs = returned_entry(report.attempt, report.lacks, self._fold, self._attempts.max_losses)
+        return self._attempts.end(end, lost_inputs=lost_inputs)

@@ -1,0 +1,254 @@
+"""Moves the tasks of one dag run through their states (`task_states.py`), as entries are added to its log.
+
+A task that becomes ready passes the *holds* in `_route`, and stops in the state of the first one that applies. When
+that hold is released, the task passes all of them again. So holds need not know of each other.
+
+Invariants:
+1. Every entry that changes a task goes through `record`, so the log, the fold and the states agree.
+2. Only a QUEUED task is sent. The dispatcher may still have entries of other tasks, which are skipped.
+3. The instances of a mapped task are UNLOGGED until the log has their split, so that a later owner gives them the same
+   numbers.
+4. A later task of a chain (`chains.py`) is CHAINED on its node, and starts when the end of its parent is known. If it
+   is returned or lost earlier, nothing has happened, and its next attempt has the same number.
+"""
+
+import math
+from collections import deque
+from collections.abc import Container, Sequence
+from typing import NamedTuple
+
+from meshflow.core.dispatch.deadlines import Deadlines
+from meshflow.core.owner.active_attempts import ActiveAttempts
+from meshflow.core.owner.limits import Limits
+from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.task_queueing import TaskQueueing
+from meshflow.core.owner.task_states import (
+    BACKOFF,
+    CHAINED,
+    ENDED,
+    LIMITED,
+    PAUSED,
+    QUEUED,
+    READY,
+    RUNNING,
+    TAKEOVER,
+    UNLOGGED,
+    UPSTREAM,
+    WAITING,
+    TaskStates,
+)
+from meshflow.core.run import order
+from meshflow.core.run.dagrun import NOTHING, DagRun, Step
+from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.effects import Effect
+from meshflow.protocol.records import (
+    Entry,
+    PackEnded,
+    PackStarted,
+    Stop,
+    TaskEnded,
+    TasksQueued,
+    TaskStarted,
+    ValuesLost,
+)
+from meshflow.protocol.waits import TaskState
+
+_ENTRY_BYTES = 96
+"""The approximate size of an entry without its value. It only limits the size of a batch."""
+
+
+class _Barrier(NamedTuple):
+    """These tasks are not sent until the log has written so many batches."""
+
+    written_count: int
+    tasks: range | dict[int, None]
+
+
+class DagScheduler:
+    """The states of the tasks of the dag run whose log is `log`. `fold` has all its entries so far."""
+
+    def __init__(self, fold: DagRun, log: RunLog, active: ActiveAttempts, queueing: TaskQueueing) -> None:
+        self.fold, self.log, self.active = fold, log, active
+        self.states = TaskStates(_states_in_log(fold))
+        self.limits = Limits(fold) if fold.spec.limits else None
+        self.suspensions: dict[TaskState, None] = {}
+        """The holds that apply to all tasks now: TAKEOVER and PAUSED."""
+        self._queueing = queueing
+        self._retry_at: Deadlines[int] | None = None
+        self._barriers: deque[_Barrier] = deque()
+
+    # --- entries ---
+
+    def record(self, entry: Entry, size_bytes: int = 0, then: Sequence[Effect] = ()) -> Step:
+        """Add an entry to the log, and make the transitions that follow from it. The effects `then` wait until the
+        entry is written. After an attempt that does not end its task, the caller must call `reschedule`."""
+        self.log.add(entry, then=then, size_bytes=size_bytes + _ENTRY_BYTES)
+        step, states = self.fold.apply(entry), self.states
+        if self.limits:
+            self.limits.note(entry, *step.ended)
+        match entry:
+            case TaskStarted(task=task):
+                states.move((task,), RUNNING)
+            case PackStarted(tasks=tasks):
+                states.move(tasks, RUNNING)
+            case PackEnded(tasks=tasks):
+                states.move(tasks, ENDED)
+            case TaskEnded(task=task, retry=False):
+                states.move((task,), ENDED)
+                if entry.rows:
+                    states.grow(self.fold.total_count)
+                    self.hold_until_logged(self.fold.instances(task))  # invariant 3
+                if task in self.fold.held:
+                    self._prioritize(order.memory_blockers(self.fold, task), entry.value.holder)
+            case ValuesLost(tasks=tasks):
+                states.move([each for each in states.select(tasks, ENDED) if not self._has_ended(each)], UPSTREAM)
+        if step is not NOTHING:
+            self._follow(step)
+        return step
+
+    def _has_ended(self, task: int) -> bool:
+        return self.fold.states[task].is_final
+
+    def _follow(self, step: Step) -> None:
+        if step.ended:
+            for end in step.ended:
+                self.log.add(end, size_bytes=_ENTRY_BYTES)
+            self._leave(self.active.without([end.task for end in step.ended]), ENDED)
+        if step.blocked:
+            waiting = self.states.select(step.blocked, *WAITING)
+            self._leave([task for task in waiting if not self.fold.is_open(task)], UPSTREAM)
+        if step.ended and self.fold.stop is not Stop.NONE:
+            self.requeue_all()  # Of a large dag, the dispatcher can only drop all entries together.
+        if step.ready:
+            self.make_ready(step.ready)
+
+    def _leave(self, tasks: Sequence[int], target: TaskState) -> None:
+        self.unqueue(tasks)
+        self.states.move(tasks, target)
+
+    # --- becoming ready ---
+
+    def make_ready(self, tasks: Sequence[int]) -> None:
+        """The parents of these tasks are done. Tasks that wait or run already do not change."""
+        codes, ready = self.states.codes, []
+        for task in tasks:
+            if codes[task] == UPSTREAM:
+                ready.append(task)
+            elif codes[task] == CHAINED:  # invariant 4
+                attempt, node = self.active.get(task)
+                self.record(TasksQueued((task,)))  # Clients that watch get each state.
+                self.record(TaskStarted(task, attempt.attempt, attempt.epoch, node))
+        if ready:
+            self._route(ready, is_new=True)
+
+    def reschedule(self, task: int, retry_at: float | None = None) -> None:
+        """The task no longer has an attempt on a node. Unless it has ended, it waits for another attempt, which starts
+        no earlier than `retry_at`."""
+        if self.states.codes[task] not in (RUNNING, CHAINED):
+            return
+        if retry_at is not None:
+            self._retry_at = self._retry_at or Deadlines()
+            self._retry_at.set(task, retry_at)
+        if self.fold.is_open(task):
+            self._route((task,), is_new=True)
+        else:
+            self.states.move((task,), ENDED if self._has_ended(task) else UPSTREAM)
+
+    def _route(self, tasks: Sequence[int], *, is_new: bool = False) -> None:
+        """Give each task the state of its first hold, or queue it. `is_new`: the log must say that the tasks wait."""
+        self.states.move(tasks, READY)
+        if self._retry_at is not None:
+            tasks = self._hold(tasks, self._retry_at, BACKOFF)
+        if is_new and tasks:
+            self.record(TasksQueued(tuple(tasks)))
+        for barrier in self._barriers:
+            tasks = self._hold(tasks, barrier.tasks, UNLOGGED)
+        if self.suspensions:
+            self.states.move(tasks, min(self.suspensions))
+            return
+        if self.limits:
+            tasks = self._hold(tasks, self.limits.hold_back(tasks), LIMITED)
+        if tasks:
+            self.states.move(tasks, QUEUED)
+            self._queueing.push(tasks)
+
+    def _hold(self, tasks: Sequence[int], held: Container[int], state: TaskState) -> list[int]:
+        """Move the tasks that are `held` to the state. Returns the others."""
+        self.states.move([task for task in tasks if task in held], state)
+        return [task for task in tasks if task not in held]
+
+    # --- queued tasks ---
+
+    def unqueue(self, tasks: Sequence[int]) -> None:
+        """Remove tasks from the dispatcher, before they get another state."""
+        self._queueing.remove(self.states.select(tasks, QUEUED))
+
+    def requeue(self, tasks: Sequence[int]) -> None:
+        """These tasks have left the dispatcher without being sent."""
+        self._route(self.states.select(tasks, QUEUED))
+
+    def requeue_all(self) -> None:
+        """Route all queued tasks again, because there is a new hold, or their constraints have changed."""
+        self.requeue(self._queueing.remove_all())
+
+    def _prioritize(self, tasks: Sequence[int], meeting: NodeId = NO_NODE) -> None:
+        self._queueing.push_first(self.states.select(tasks, QUEUED), meeting)
+
+    # --- holds ---
+
+    def suspend(self, state: TaskState) -> None:
+        """Hold all ready tasks in this state until `resume`. Repeating this changes nothing."""
+        assert state in (TAKEOVER, PAUSED), state
+        self.suspensions[state] = None
+        self.requeue_all()
+
+    def resume(self, state: TaskState) -> None:
+        """End a suspension."""
+        self.suspensions.pop(state, None)
+        self._route(self.states.find(state))
+
+    def hold_until_logged(self, tasks: Sequence[int]) -> None:
+        """Hold these tasks, none of which is queued, until the log has all entries so far. That append also proves that
+        this node is still the owner."""
+        self._barriers.append(_Barrier(self.log.barrier(), tasks if isinstance(tasks, range) else dict.fromkeys(tasks)))
+
+    def release_logged(self) -> None:
+        """The log has written another batch."""
+        while self._barriers and self._barriers[0].written_count <= self.log.written_count:
+            tasks = self._barriers.popleft().tasks
+            self._prioritize(order.blockers_of_instances(self.fold, tasks))
+            self._route(self.states.select(tasks, UNLOGGED))
+
+    def release_due(self, now: float) -> None:
+        """Release the tasks whose retry delay is over, and those for which their limit has room."""
+        if self._retry_at is not None and (due := self._retry_at.pop_due(now)):
+            self._route(self.states.select(due, BACKOFF), is_new=True)
+        if self.limits and (admitted := self.limits.release(now)):
+            self._route(self.states.select(admitted, LIMITED))
+
+    def will_release(self, task: int) -> bool:
+        """Whether the hold that the state of the task names really has the task, which would otherwise wait forever."""
+        state = self.states.codes[task]
+        if state == BACKOFF:
+            return self._retry_at is not None and task in self._retry_at
+        if state == UNLOGGED:
+            return any(task in barrier.tasks for barrier in self._barriers) and not self.log.is_idle
+        if state == LIMITED:
+            return self.limits is not None and self.limits.is_holding(task)
+        return state in self.suspensions
+
+    def deadline(self) -> float:
+        """When `release_due` is next due."""
+        due = math.inf if self._retry_at is None else self._retry_at.next_at()
+        return min(due, self.limits.deadline()) if self.limits else due
+
+
+def _states_in_log(fold: DagRun) -> bytearray:
+    """The states at a claim. Ready tasks are still UPSTREAM."""
+    codes = bytearray(fold.total_count)
+    for task, state in enumerate(fold.states if fold.done_count else ()):
+        if state.is_final:
+            codes[task] = ENDED
+    for task in fold.started_on:
+        codes[task] = RUNNING
+    return codes

@@ -1,0 +1,93 @@
+"""The constraints of the tasks of one dag run: from their options, and from what the owner learns about the nodes."""
+
+from collections.abc import Sequence
+
+from meshflow.core.dispatch.constraints import Constraints, requirements
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.fits import Fits
+from meshflow.core.dispatch.host_faults import Blames, Failure, History, HostFaults
+from meshflow.core.owner.probes import Probes
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.durations import kind_of_name
+from meshflow.ids import NodeId, RunId
+from meshflow.protocol.outcomes import ErrorKind, Outcome
+from meshflow.protocol.records import Stop
+
+
+class TaskPlacement:
+    """Where the tasks of the dag run `run` may go."""
+
+    def __init__(self, run: RunId, fold: DagRun, dispatcher: Dispatcher, blames: Blames) -> None:
+        self.fits = Fits(run, dispatcher)
+        self.faults = HostFaults(dispatcher, "task", self._nodes_running, blames)
+        self.probes = Probes(fold, dispatcher)
+        self._fold, self._dispatcher = fold, dispatcher
+        self._histories: dict[int, History] = {}
+
+    @property
+    def differs_by_task(self) -> bool:
+        """Whether tasks with equal options may have different constraints."""
+        return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.excluded)
+
+    def constraints(self, task: int) -> Constraints:
+        """The constraints of the next attempt at a task."""
+        found = self._without_avoidance(task)
+        if found.needs and self.probes.is_due(task):
+            found = found._replace(needs="")
+        if task in self._histories or self.faults.excluded:
+            found = found._replace(avoided=self.faults.avoided(self._kind(task), self._histories.get(task, ())))
+        return found
+
+    def _requirements(self, task: int) -> Constraints:
+        spec = self._fold.tasks.shapes[task]
+        return requirements(spec.queue, self._fold.needs.of(task, spec), spec.at_most_once and spec.splits is None)
+
+    def _without_avoidance(self, task: int) -> Constraints:
+        found, spec = self._requirements(task), self._fold.tasks.shapes[task]
+        if self.fits.revision:
+            found = found._replace(packages=self.fits.packages(self._fold.profile_of(spec), spec.payload))
+        return found
+
+    def candidates(self, task: int) -> list[NodeId]:
+        """The healthy nodes that could make a further attempt at a task."""
+        if self._fold.tasks.shapes[task].at_most_once or self._fold.stop is not Stop.NONE:
+            return []
+        return self._dispatcher.healthy_nodes(self._without_avoidance(task))
+
+    def hand_back(self, task: int, node: NodeId, summary: str) -> bool:
+        """A node could not load the code of a task. Returns whether another node is left to try."""
+        spec = self._fold.tasks.shapes[task]
+        return self.fits.hand_back(node, self._requirements(task), spec.payload, summary, self._fold.profile_of(spec))
+
+    # --- faults of hosts ---
+
+    def failed(self, task: int, node: NodeId, outcome: Outcome, now: float) -> bool:
+        """An attempt has failed. Returns whether the host is the likely cause, so that the attempt costs no retry."""
+        history, failure = self._histories.get(task, ()), Failure.of(node, self._dispatcher.host(node), outcome)
+        if self._fold.tasks.shapes[task].splits is not None:  # A split has no retries, and can always be repeated.
+            failure = failure._replace(error_kind=ErrorKind.HOST)
+        self._histories[task] = self.faults.failed(self._kind(task), history, failure, self.candidates(task), now)
+        return self._histories[task][-1].is_excused
+
+    def avoid(self, task: int, node: NodeId) -> bool:
+        """An attempt was stuck or lost on a node. Returns whether a host that the task has not tried can run it."""
+        history = self._histories.get(task, ())
+        if all(each.node != node for each in history):
+            history = self._histories[task] = (*history, Failure(node, self._dispatcher.host(node)))
+        return bool(self.faults.alternatives(self._kind(task), history, self.candidates(task)))
+
+    def completed(self, tasks: Sequence[int], node: NodeId, now: float) -> None:
+        """A node has completed these tasks, which are of one kind."""
+        history = [failure for task in tasks for failure in self.forget(task)] if self._histories else []
+        if self._dispatcher.has_hosts:
+            self.faults.completed(self._kind(tasks[0]), node, history, now)
+
+    def forget(self, task: int) -> History:
+        """A task has ended. Returns its failures."""
+        return self._histories.pop(task, ())
+
+    def _kind(self, task: int) -> str:
+        return self._fold.mapped_name(task) or kind_of_name(self._fold.tasks.names[task])
+
+    def _nodes_running(self, kind: str) -> list[NodeId]:
+        return [node for task, (_, _, node) in self._fold.started_on.items() if self._kind(task) == kind]

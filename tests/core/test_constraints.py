@@ -1,0 +1,51 @@
+"""Which nodes match the constraints of a job, and why the others do not."""
+
+import pytest
+
+from meshflow.core.dispatch.constraints import Constraints, PackageGrades, match, requirements
+from meshflow.protocol.member import NO_DISK, Member
+from meshflow.protocol.software import Grade
+from meshflow.protocol.waits import Mismatch
+
+
+def node(name, **fields):
+    return Member(
+        name, "", **{"host": f"{name}-host", "queues": ("task", "task@tomo"), "resources": "gpus=1", **fields}
+    )
+
+
+def graded(used=(), **grades):
+    packages = PackageGrades(used)
+    packages.grades = grades
+    return packages
+
+
+@pytest.mark.parametrize(
+    ("constraints", "fields", "mismatch"),
+    [
+        (requirements("task"), {"queues": ("gpu", "task@tomo")}, Mismatch.QUEUE),
+        (requirements("task@tomo"), {"queues": ("task", "task@other")}, Mismatch.QUEUE),
+        (requirements("task"), {"is_draining": True}, Mismatch.DRAINING),
+        (requirements("task", at_most_once=True), {"lifetime_s": 60}, Mismatch.LIFETIME),
+        (requirements("task", "gpus=1"), {"resources": "cpus=4"}, Mismatch.RESOURCES),
+        (requirements("task"), {"ailment": NO_DISK}, Mismatch.UNHEALTHY),
+        (Constraints("task", packages=graded(odd=Grade.OTHER)), {}, Mismatch.PACKAGES),
+        (Constraints("task", avoided=(("odd-host", 1),)), {}, Mismatch.AVOIDED),
+    ],
+)
+def test_a_requirement_excludes_a_node_and_a_preference_only_beside_a_better_one(constraints, fields, mismatch):
+    odd = node("odd", **fields)
+    assert match(constraints, [odd, node("good")]) == ({"good": None}, {"odd": mismatch})
+    assert bool(match(constraints, [odd]).nodes) == mismatch.is_preference
+
+
+def test_packages_count_before_avoidance_and_a_better_node_that_is_gone_is_awaited():
+    constraints = Constraints("task", packages=graded(["good"], odd=Grade.OTHER), avoided=(("good", 9),))
+    assert [*match(constraints, [node("odd"), node("good")]).nodes] == ["good"]
+    assert [*match(constraints, [node("odd")]).nodes] == []
+
+
+@pytest.mark.parametrize("queue", ["a (on nodes that fit) b", "task (on nodes without a lifetime)", "@", "a@", "a@b@c"])
+def test_any_text_is_a_queue_of_its_own(queue):
+    assert requirements(queue).queue_option == queue
+    assert [*match(requirements(queue), [node("own", queues=(queue,), lifetime_s=9), node("other")]).nodes] == ["own"]
