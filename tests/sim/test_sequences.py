@@ -41,6 +41,10 @@ def test_random_sequences(seeds):
         play(Scenario(seed, trouble=SEQUENCE))
 
 
+def test_a_node_that_was_just_cut_off_does_not_take_a_run_that_was_just_claimed():
+    play(Scenario(10, nodes=5, trouble=SEQUENCE))
+
+
 @pytest.mark.parametrize("count", [2, 3])
 def test_a_single_fault_gets_no_grace_period(count):
     cluster, nodes = mesh(count)

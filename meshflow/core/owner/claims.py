@@ -210,6 +210,8 @@ class Claims:
         if ends:
             # Its owner died after it had logged the end, and before the record said so.
             return self._abandon(load, self._end(load, ends[-1], load.batches[-1].at))
+        if self._is_just_claimed(load, wall_at):
+            return self._abandon(load)
         try:
             load.definition = definition_of(load.run, load.blob, self._definitions)
             load.blob = None  # may be large, and is needed no more
@@ -219,6 +221,14 @@ class Claims:
             event = Emit(StoreProblem(f"run {load.run} has failed: {end.reason}"))
             return self._abandon(load, event, self._end(load, end, wall_at))
         return self._claim(load, wall_at)
+
+    def _is_just_claimed(self, load: Load, wall_at: float) -> bool:
+        """Whether another member has claimed the run while this node was reading it. The next scan looks again."""
+        for batch in reversed(load.batches):
+            for entry in batch.entries:
+                if isinstance(entry, Claimed):
+                    return self.is_owned_elsewhere(entry.node) and abs(wall_at - batch.at) < self._settings.scan_s
+        return False
 
     def _abandon(self, load: Load, *effects: Effect) -> list[Effect]:
         del self._loads[load.run]
