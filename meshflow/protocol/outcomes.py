@@ -1,7 +1,7 @@
 """`Outcome`: why an attempt, a call or a run has ended (`docs/internals/outcomes.md`).
 
 Invariants:
-1. Code decides by `cause`, `error`, `task` and the topics of `notes`. All text is for people, and may be reworded.
+1. Code decides by `cause`, `error`, `task` and the topics of `notes`. All text is for people.
 2. A value of an enumeration that a later release has added is read as a neutral value, and is no decoding error.
 3. A task that completes with nothing to report has the shared outcome `PLAIN`, which is neither sent nor stored.
 """
