@@ -14,7 +14,7 @@ from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.values import spool as module
 from meshflow.values.spool import FileSpool
-from tests.core.builders import ANN, RUN, attempt, finished
+from tests.core.builders import ANN, RUN, attempt, finished, typed
 
 
 @pytest.fixture
@@ -105,11 +105,13 @@ def test_unreadable_spooled_result_becomes_failure_with_reason(
     monkeypatch.setattr(os, "pread", lambda *_: b"")
     report = spool.get(number)
     assert report.attempt == attempt(1)
-    assert report == finished(
-        attempt(1),
-        state=State.FAILED,
-        value=Value(),
-        reason="its result was on the disk of its node, and cannot be read back",
+    assert report == typed(
+        finished(
+            attempt(1),
+            state=State.FAILED,
+            value=Value(),
+            reason="its result was on the disk of its node, and cannot be read back",
+        )
     )
 
 
