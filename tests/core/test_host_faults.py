@@ -28,7 +28,8 @@ class Hosts:
 
     def takers(self, job=None, kind="fit"):
         avoided = self.faults.avoided(kind, self.histories.get(job, ()))
-        return "".join(self.dispatcher.match(Constraints("task", avoided=avoided)).nodes)
+        constraints = Constraints("task", avoided=avoided, exclusions=self.faults.exclusions(kind))
+        return "".join(self.dispatcher.match(constraints).nodes)
 
 
 @pytest.mark.parametrize(
@@ -85,3 +86,13 @@ def test_every_job_avoids_its_own_host_however_many_there_are():
 def test_nothing_is_excused_on_a_single_host():
     hosts = Hosts("a")
     assert (any(hosts.fail(job, "a", HOST) for job in range(5)), hosts.faults.excluded) == (False, {})
+
+
+def test_waiting_jobs_are_queued_again_only_once_however_often_a_node_is_excluded():
+    hosts = Hosts()
+    for job in range(30):
+        hosts.fail(job, "a", HOST)
+        if job % 3 == 2:
+            assert hosts.takers() == "bc"
+            hosts.complete("a")
+    assert (hosts.takers(), hosts.faults.revision) == ("abc", 2)  # For this kind, and for all kinds.

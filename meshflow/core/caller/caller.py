@@ -186,7 +186,8 @@ class Caller:
             return True
         if call.is_cancelled:
             return False
-        node, constraints = node or self._local_node(), self._waiting.constraints(function)._replace(avoided=())
+        node = node or self._local_node()
+        constraints = self._waiting.constraints(function)._replace(avoided=(), exclusions=None)
         candidates = [] if function.at_most_once else self._dispatcher.healthy_nodes(constraints)
         failure = Failure.of(node, self._dispatcher.host(node), outcome)
         call.history = self.faults.failed(function.name, call.history, failure, candidates, now)

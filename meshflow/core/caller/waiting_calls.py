@@ -40,7 +40,7 @@ class WaitingCalls:
         """For each queue, the slots of the nodes that serve it and accept work."""
         self.fits = Fits(run, dispatcher)
         self._faults = faults
-        self._placement_revision = 0
+        self._placement_revision: tuple[object, ...] = (0, 0)
         self._run = run
         self._dispatcher = dispatcher
         self._settings = settings
@@ -91,11 +91,11 @@ class WaitingCalls:
 
     def constraints(self, function: Function) -> Constraints:
         """Where the calls of a function may run now."""
-        if not (self.fits.revision or self._faults.excluded or function.avoided):
+        if not (self.fits.revision or self._faults.revision or function.avoided):
             return function.requirements
         packages = self.fits.packages(function.profile, function.digest)
-        avoided = function.avoided or self._faults.avoided(function.name)
-        return function.requirements._replace(packages=packages, avoided=avoided)
+        exclusions = self._faults.exclusions(function.name)
+        return function.requirements._replace(packages=packages, avoided=function.avoided, exclusions=exclusions)
 
     def may_lease(self, function: Function) -> bool:
         """Whether leases may take the calls of a function. Leases bypass the dispatcher, and so all constraints."""
@@ -221,8 +221,9 @@ class WaitingCalls:
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
         `idle_counts`: the number of idle leases, by queue."""
-        if self._placement_revision != self.fits.revision + self._faults.revision:
-            self._placement_revision = self.fits.revision + self._faults.revision
+        revision = (self.fits.revision, self._faults.revision, *self._faults.excluded)  # The last are for `may_lease`.
+        if self._placement_revision != revision:
+            self._placement_revision = revision
             self._requeue_all()
         before, self._idle_counts = self._idle_counts, idle_counts
         if idle_counts != before:  # Calls that waited for a lease need places if it has other work now, or is gone.

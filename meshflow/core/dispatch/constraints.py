@@ -41,6 +41,13 @@ class PackageGrades:
         return min((self.grade(node) for node in self.used if node not in present), default=math.inf)
 
 
+class Exclusions:
+    """The nodes that fail some kind of job. `HostFaults` updates them, so that waiting jobs can stay in their line."""
+
+    def __init__(self) -> None:
+        self.nodes: Collection[NodeId] = ()
+
+
 class Constraints(NamedTuple):
     """Where a job may run. Jobs with equal constraints wait in one line of the dispatcher."""
 
@@ -54,6 +61,9 @@ class Constraints(NamedTuple):
     packages: PackageGrades | None = None
     """None: no node is known to have other packages."""
     avoided: Avoided = ()
+    """Where this very job has failed."""
+    exclusions: Exclusions | None = None
+    """Where other jobs of its kind fail; None: nowhere so far."""
 
     @property
     def queue_option(self) -> str:
@@ -100,6 +110,8 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
         able = prefer(lambda each: packages.grade(each.id), Mismatch.PACKAGES, packages.worst_allowed(members))
     if penalties := dict(constraints.avoided):
         able = prefer(lambda each: penalties.get(each.id, 0) + penalties.get(each.host, 0), Mismatch.AVOIDED)
+    if exclusions := constraints.exclusions:
+        able = prefer(lambda each: each.id in exclusions.nodes, Mismatch.AVOIDED)
     return Match({each.id: None for each in able}, mismatches)
 
 

@@ -217,7 +217,7 @@ class Dispatcher:
         found: dict[RunId, list[PassedOver]] = {}
         has_unhealthy = any(member.ailment for member in self.members.values())
         for constraints, jobs in self.lines():
-            if not (has_unhealthy or constraints.packages or constraints.avoided):
+            if not (has_unhealthy or constraints.packages or constraints.avoided or constraints.exclusions):
                 continue
             differences = constraints.packages.differences if constraints.packages else {}
             nodes = tuple(
@@ -248,7 +248,7 @@ class Dispatcher:
         self.rematch()
 
     def rematch(self) -> None:
-        """Match all waiting jobs again, because the members or the grades of their packages have changed."""
+        """Match all waiting jobs again, because the members, their grades or their exclusions have changed."""
         self._matches = {}
         self.with_needs.set_members([*self.members.values()])
         for constraints, line in (*self._lines.items(), *self._emptied.items()):
@@ -366,8 +366,11 @@ class Dispatcher:
         tasks = [task for line in self._lines.values() for task in line.jobs.tasks_of(run)]
         tasks += self.with_needs.remove_run(run)
         self.drop_blocks(run)
-        for task in tasks:
-            self.remove(Waiting(run, task))
+        for constraints, line in [*self._lines.items()]:
+            for task in line.jobs.tasks_of(run):
+                line.jobs.remove(Waiting(run, task))
+            if not len(line.jobs):
+                self._close(constraints)
         return tasks
 
     def _close(self, constraints: Constraints) -> None:

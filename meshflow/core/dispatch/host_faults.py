@@ -23,7 +23,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from meshflow.core.dispatch.constraints import Avoided
+from meshflow.core.dispatch.constraints import Avoided, Exclusions
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import Hindrance
@@ -36,7 +36,7 @@ _EXCLUSION_S = 60.0
 """After this time a node gets jobs again, because somebody may have fixed it. Its next failure excludes it at once."""
 
 _SUSPECT_PENALTY, _TRIED_PENALTY = 1, 2
-"""An excluded node is better than a host that has failed the very job."""
+"""A node that has failed other jobs is better than a host that has failed the very job."""
 
 _MAX_HISTORY = 8
 """A job remembers so many of its last failures, and all excused ones."""
@@ -116,7 +116,8 @@ class HostFaults:
         self.excluded: dict[str, dict[NodeId, float]] = {}
         """By kind, the excluded nodes with the end of each exclusion."""
         self.revision = 0
-        """Grows whenever `avoided` may return something else for jobs that wait."""
+        """Grows whenever `exclusions` may return something else for jobs that wait, which is once for each kind."""
+        self._exclusions: dict[str, Exclusions] = {}
         self._dispatcher, self._noun, self._nodes_running, self._blames = dispatcher, noun, nodes_running, blames
         self._records: dict[str, dict[NodeId, _Record]] = {}
         self._told: dict[tuple[str, NodeId], None] = {}
@@ -127,9 +128,13 @@ class HostFaults:
         """The nodes that get no jobs of this kind while others can."""
         return [*self.excluded.get(kind, ()), *self.excluded.get(_ALL_KINDS, ())]
 
-    def avoided(self, kind: str, history: History = ()) -> Avoided:
+    def exclusions(self, kind: str) -> Exclusions | None:
+        """The constraint `exclusions` of a job."""
+        return self._exclusions.get(kind) or self._exclusions.get(_ALL_KINDS)
+
+    def avoided(self, kind: str, history: History) -> Avoided:
         """The constraint `avoided` of a job."""
-        penalties: dict[str, int] = dict.fromkeys(self.excluded_from(kind), _SUSPECT_PENALTY)
+        penalties: dict[str, int] = {}
         if history and history[-1].is_excused:  # The job must go to the node that does better.
             records = self._records.get(kind, {})
             penalties |= {node: _SUSPECT_PENALTY for node, each in records.items() if each.streak and not each.works}
@@ -211,8 +216,7 @@ class HostFaults:
             record = self._record(scope, failure.node)
             record.streak, record.last = record.streak + 1, failure
             if record.streak >= _STREAK:
-                self.revision += failure.node not in self.excluded.setdefault(scope, {})
-                self.excluded[scope][failure.node] = now + _EXCLUSION_S
+                self._exclude(scope, failure.node, now)
         return failure._replace(is_counted=True)
 
     def _withdraw(self, kind: str, failure: Failure) -> Failure:
@@ -231,11 +235,25 @@ class HostFaults:
         if streak < _STREAK and node in self.excluded.get(kind, ()):
             self._end_exclusion(kind, node)
 
+    def _exclude(self, kind: str, node: NodeId, now: float) -> None:
+        if kind not in self._exclusions:
+            self._exclusions[kind] = Exclusions()
+            self.revision += 1
+        is_new = node not in self.excluded.setdefault(kind, {})
+        self.excluded[kind][node] = now + _EXCLUSION_S
+        if is_new:
+            self._publish(kind)
+
     def _end_exclusion(self, kind: str, node: NodeId) -> None:
-        self.revision += 1
         del self.excluded[kind][node]
         if not self.excluded[kind]:
             del self.excluded[kind]
+        self._publish(kind)
+
+    def _publish(self, changed: str) -> None:
+        for kind in self._exclusions if changed == _ALL_KINDS else (changed,):
+            self._exclusions[kind].nodes = self.excluded_from(kind)
+        self._dispatcher.rematch()
 
     def _blame(self, kind: str, failure: Failure, what: str, now: float) -> None:
         name, text = self._dispatcher.name(failure.node), f"has failed {what}: {failure.text}"

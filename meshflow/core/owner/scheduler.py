@@ -110,21 +110,20 @@ class DagScheduler:
         return self.fold.states[task].is_final
 
     def _follow(self, step: Step) -> None:
-        if step.ended:
+        if step.ended or step.blocked:
             for end in step.ended:
                 self.log.add(end, size_bytes=_ENTRY_BYTES)
-            self._leave(self.active.without([end.task for end in step.ended]), ENDED)
-        if step.blocked:
-            waiting = self.states.select(step.blocked, *WAITING)
-            self._leave([task for task in waiting if not self.fold.is_open(task)], UPSTREAM)
-        if step.ended and self.fold.stop is not Stop.NONE:
-            self.requeue_all()  # Of a large dag, the dispatcher can only drop all entries together.
+            ended = [end.task for end in step.ended if self.states.codes[end.task] != CHAINED]
+            blocked = [task for task in self.states.select(step.blocked, *WAITING) if not self.fold.is_open(task)]
+            is_stopping = self.fold.stop is not Stop.NONE
+            if not is_stopping:
+                self.unqueue([*ended, *blocked])
+            self.states.move(blocked, UPSTREAM)
+            self.states.move(ended, ENDED)
+            if is_stopping:
+                self.requeue_all()  # In a large dag, this is much faster than removing each task.
         if step.ready:
             self.make_ready(step.ready)
-
-    def _leave(self, tasks: Sequence[int], target: TaskState) -> None:
-        self.unqueue(tasks)
-        self.states.move(tasks, target)
 
     # --- becoming ready ---
 

@@ -27,15 +27,23 @@ class TaskPlacement:
     @property
     def differs_by_task(self) -> bool:
         """Whether tasks with equal options may have different constraints."""
-        return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.excluded)
+        return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.revision)
+
+    def signature(self, task: int) -> object:
+        """Tasks with the same signature have the same constraints, which take much longer to compute."""
+        is_special = task in self._histories or task in self.probes.examined
+        spec = self._fold.tasks.shapes[task]
+        return task if is_special else (spec, self._fold.needs.of(task, spec), self._kind(task))
 
     def constraints(self, task: int) -> Constraints:
         """The constraints of the next attempt at a task."""
         found = self._without_avoidance(task)
         if found.needs and self.probes.is_due(task):
             found = found._replace(needs="")
-        if task in self._histories or self.faults.excluded:
-            found = found._replace(avoided=self.faults.avoided(self._kind(task), self._histories.get(task, ())))
+        if task in self._histories:
+            found = found._replace(avoided=self.faults.avoided(self._kind(task), self._histories[task]))
+        if self.faults.revision:
+            found = found._replace(exclusions=self.faults.exclusions(self._kind(task)))
         return found
 
     def _requirements(self, task: int) -> Constraints:

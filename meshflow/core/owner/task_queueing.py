@@ -52,9 +52,9 @@ class TaskQueueing:
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
             self.push_first([*first])
             tasks = [task for task in tasks if task not in first]
-        are_unlike = self._blobs.has_homes or self._placement.differs_by_task
+        signature = self._placement.signature if self._placement.differs_by_task else fold.tasks.shapes.__getitem__
         positions: dict[_Position, list[int]] = {}
-        for group in packs(tasks, self._position if are_unlike else fold.tasks.shapes.__getitem__, len(tasks)):
+        for group in packs(tasks, self._position if self._blobs.has_homes else signature, len(tasks)):
             positions.setdefault(self._position(group[0]), []).extend(group)
         for position, group in positions.items():
             may_plan = self._dispatcher.has_hosts and fold.spec.edges and not position.home_bytes
