@@ -357,7 +357,13 @@ class Client(Session):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
         packing = {name: options.pop(name) for name in ("queue", "keep_data", "warm", "environment") if name in options}
-        return self.submit_packed(find_and_pack(self, workflow, arguments, **packing), **options)
+        submission = find_and_pack(self, workflow, arguments, **packing)
+        if "priority" in options and "priority" in submission.arguments and "priority" not in (arguments or {}):
+            raise UsageError(
+                "priority= is the priority of the run, but the workflow has such a parameter too; give its value "
+                'in the mapping: client.submit(workflow, {"priority": ...})'
+            )
+        return self.submit_packed(submission, **options)
 
     def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
         from meshflow.client.planner import completed_part

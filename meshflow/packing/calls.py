@@ -33,8 +33,9 @@ from meshflow.pickling.buffers import BorrowedValue, MovingFile
 from meshflow.pickling.error_copies import USER_ERRORS, pickle_error, unpickle_error
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.outcome_adapter import call_error, read_call_outcome
-from meshflow.protocol.outcomes import Cause, Outcome, OutcomeFacts
+from meshflow.protocol.outcomes import Cause, Note, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
+from meshflow.protocol.structs import replace
 from meshflow.sources import importer, notebook
 from meshflow.sources.program import ProgramContext, load_context
 from meshflow.sources.state import call_settings, module_values, settings
@@ -381,9 +382,9 @@ def buffered_results(progress: Progress, count: int) -> list[Any]:
 
 def flat_results(
     function: Callable[..., object], packed: bytes, repeats: Repeats | None = None
-) -> tuple[bytes | list[Any], bool]:
+) -> tuple[bytes | list[Any], Note | None]:
     """The results of calls that were packed by `pack_flat`, for `unpack_flat`: packed in the same way, or as a list if
-    they are too large for one blob. And whether one is an error. Raises Terminated, or OSError without memory."""
+    they are too large for one blob. And a note if there are errors. Raises Terminated, or OSError without memory."""
 
     def call(data: Data, dump: Callable[[object, object, bool], Result]) -> Result:
         result, failure_count = _call(function, data, dump), 0
@@ -396,10 +397,18 @@ def flat_results(
     *first, last = unpack_flat(packed)
     # No further call can change the last result, so it need not be copied here.
     results: list[Any] = [*(call(data, buffers.dump_result) for data in first), call(last, _dump_last)]
-    has_errors = any(type(each) is list for each in results)
+    note = _note_of_errors(results)
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
-        return pack_flat(results), has_errors
-    return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results], has_errors
+        return pack_flat(results), note
+    return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results], note
+
+
+def _note_of_errors(results: Sequence[Any]) -> Note | None:
+    errors = [each for each in results if type(each) is list]
+    if len(errors) < len(results):
+        return Note(Topic.FAILED_CALLS, "errors") if errors else None
+    last = read_call_outcome(*errors[-1])
+    return Note(Topic.FAILED_CALLS, "errors", error=last.error and replace(last.error, line=last.error_line))
 
 
 def _dump_last(value: object, data: object, may_move: bool) -> Any:

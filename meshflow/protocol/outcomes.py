@@ -151,6 +151,8 @@ class Note(Struct, tag=161):
     detail: str
     step: str = ""
     """If set, `detail` is only an example, and a run keeps one note of this topic for the step."""
+    error: ErrorInfo | None = None
+    """With FAILED_CALLS, if every call of the task has raised: the last error, by which the owner judges the host."""
 
 
 class Outcome(Struct):

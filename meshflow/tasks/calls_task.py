@@ -2,7 +2,7 @@
 
 Each task makes some of the calls one after the other, and returns all results. If a call raises an error, this is a
 result like any other, after its retries within the task. So a task fails only if its process dies or its time is over,
-and then all its calls are made again.
+and then all its calls are made again. So they are if all of them raise, and the owner finds the host at fault.
 """
 
 import math
@@ -24,7 +24,6 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.limits import limit_of
-from meshflow.protocol.outcomes import Note, Topic
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -75,10 +74,10 @@ class CallsTask(BaseTask):
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
         delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s)
         repeats = Repeats(self.retries, delay_s, self.backoff) if self._repeats_errors else None
-        results, has_errors = flat_results(self._function, self._calls, repeats)
-        if has_errors:
-            task_notes.add(Note(Topic.FAILED_CALLS, "errors"))
-        if has_errors and self.cache:
+        results, note = flat_results(self._function, self._calls, repeats)
+        if note:
+            task_notes.add(note)
+        if note and self.cache:
             observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
         return Action.of(results)
 

@@ -8,12 +8,13 @@ from meshflow.core.caller.call_batches import Call, Function, Repeats
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.core.dispatch.constraints import Constraints
+from meshflow.core.dispatch.host_faults import PATIENCE_S
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, OpenCalls
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Returned, Work
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.structs import replace
@@ -295,3 +296,21 @@ def test_a_call_can_be_cancelled_during_its_delay() -> None:
     calling.caller.cancel([call])
     calling.flush()
     assert calling.caller.is_idle
+
+
+@pytest.mark.parametrize("is_running_elsewhere", [False, True])
+def test_a_missing_file_is_not_hidden_for_long_while_other_hosts_do_other_work(is_running_elsewhere) -> None:
+    calling, missing = Calling(), Outcome(Cause.RAISED, error=ErrorInfo(ErrorKind.HOST))
+    calling.caller.set_members([member(ANN, host="a"), member(BOB, host="b")])
+    if is_running_elsewhere:
+        calling.grant(BOB, 1)
+        calling.add(b"0")
+    calling.grant(ANN, 100)
+    (call,) = calling.add(b"1")
+    calling.report(ANN, failed(calling.jobs(ANN)[0].attempt))
+    assert calling.caller.retry(ANN, call, missing, 0.0)
+    calling.grant(ANN, 100, 1)
+    assert calling.jobs(ANN) == []
+    calling.flush(PATIENCE_S)
+    assert len(calling.jobs(ANN)) == (not is_running_elsewhere)
+    assert not calling.caller.retry(ANN, call, missing, PATIENCE_S)

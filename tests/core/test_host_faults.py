@@ -50,6 +50,8 @@ def test_a_host_that_raises_anything_for_every_job_costs_two_jobs_and_is_tried_a
     assert [hosts.fail(job, "a", OTHER) for job in range(4)] == [False, False, True, True]
     assert (hosts.takers(), hosts.takers(kind="plot")) == ("bc", "abc")
     hosts.faults.readmit(hosts.faults.deadline())
+    assert hosts.takers() == "bc"
+    hosts.faults.readmit(60.0)
     assert (hosts.takers(), hosts.fail(9, "a", OTHER, now=60.0), hosts.takers()) == ("abc", True, "bc")
 
 
@@ -96,3 +98,14 @@ def test_waiting_jobs_are_queued_again_only_once_however_often_a_node_is_exclude
             assert hosts.takers() == "bc"
             hosts.complete("a")
     assert (hosts.takers(), hosts.faults.revision) == ("abc", 2)  # For this kind, and for all kinds.
+
+
+def test_a_node_is_not_kept_idle_while_no_other_host_can_be_compared():
+    hosts = Hosts()
+    for job in range(3):
+        hosts.fail(job, "a", OTHER)
+    hosts.faults.readmit(hosts.faults.deadline())
+    hosts.fail(3, "a", OTHER)
+    assert hosts.takers() == "abc"
+    hosts.complete("b")
+    assert (hosts.fail(4, "a", OTHER), hosts.takers()) == (True, "bc")

@@ -103,3 +103,18 @@ def test_few_large_values_are_held_per_slot_even_after_short_tasks(dag: DagDefin
 def test_invariants_hold_for_maps_of_maps_and_their_retries(seeds: range) -> None:
     for seed in seeds:
         play(Scenario(seed, trouble=("usual", "rough", "none")[seed % 3], retry=True, streams=True))
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(("high", "low"), [("cpus=2", ""), ("", "cpus=1"), ("cpus=2", "cpus=1")])
+def test_priority_holds_between_tasks_with_and_without_needs(nodes, high, low):
+    cluster = mesh(nodes)
+    for number in range(12):
+        submit(cluster, "backlog", 50, 0.5 + number / 23, -5, needs=low)
+    cluster.run(1.7)
+    urgent = submit(cluster, "urgent", 200, 1.0, 5, needs=high)
+    cluster.run(2.0)
+    before = len(cluster.world.executions)
+    cluster.run(8.0)
+    started = [each.attempt.run for each in cluster.world.executions[before:]]
+    assert started.count(f"{urgent}/main:1") > 0.9 * len(started)

@@ -40,6 +40,8 @@ with Client() as client:
         with Client() as fresh:
             assert fresh.gather(fresh.map(function, range(100))) == ["data"] * 100
 
+    assert list(client.map_durable(by_open, range(30)).results()) == ["data"] * 30
+
     @workflow
     def bad():
         task(bad_sample)(0)

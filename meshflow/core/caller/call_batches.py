@@ -11,14 +11,16 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from meshflow.core.dispatch.constraints import Avoided, Constraints, requirements
-from meshflow.core.dispatch.host_faults import History
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field
+
+if TYPE_CHECKING:
+    from meshflow.core.dispatch.host_faults import History
 
 TARGET_S = 0.005
 """Work in one batch, in seconds. More spreads what a message and a wake-up cost over more calls; with less, results
@@ -173,7 +175,7 @@ class Call(Struct, frozen=False, eq=False):
     """Whether the program has asked for its result. Any thread may set this."""
     failure_count: int = 0
     """The retries that it has used."""
-    history: History = ()
+    history: "History" = ()
 
 
 class CallQueue(Struct, frozen=False):

@@ -184,13 +184,14 @@ class Caller:
         is_missing_package = outcome.cause is Cause.MISSING_PACKAGE and not function.at_most_once
         if (is_missing_package or outcome.cause is Cause.UNLOADABLE) and self.hand_back(node, (call,), outcome.summary):
             return True
-        if call.is_cancelled:
+        if call.is_cancelled or (repeats is None and not self._dispatcher.has_hosts):
             return False
         node = node or self._local_node()
         constraints = self._waiting.constraints(function)._replace(avoided=(), exclusions=None)
         candidates = [] if function.at_most_once else self._dispatcher.healthy_nodes(constraints)
         failure = Failure.of(node, self._dispatcher.host(node), outcome)
-        call.history = self.faults.failed(function.name, call.history, failure, candidates, now)
+        more_wait = not function.avoided and bool(self._waiting.line(function).waiting)
+        call.history = self.faults.failed(function.name, call.history, failure, candidates, now, more_wait=more_wait)
         if call.history[-1].is_excused:
             retry_at = now
         elif repeats is not None and call.failure_count < repeats.count:
@@ -200,6 +201,8 @@ class Caller:
             return False
         call.function, call.batch = replace(function, avoided=self.faults.avoided(function.name, call.history)), 0
         self._waiting.add_at(retry_at, call, self._waiting.line(function).code)
+        if call.history[-1].is_excused:
+            self._waiting.limit_avoidance(call.function, now)
         return True
 
     def succeeded(self, node: NodeId, call: Call, now: float) -> None:
@@ -211,8 +214,6 @@ class Caller:
         return next((each.id for each in self._members if self.lease_supply.is_local(each)), NO_NODE)
 
     def _nodes_running(self, name: str) -> list[NodeId]:
-        if any(function.name == name and not function.avoided for function in self._waiting.counts()):
-            return [*self._dispatcher.members]  # A lease may fail before other nodes have asked for the waiting calls.
         numbers = [number for number, calls in self._batches.items() if calls[0].function.name == name]
         return [self._active.get(number)[1] for number in (*numbers, *self._leases)]
 

@@ -18,11 +18,12 @@ from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
-from meshflow.core.dispatch.host_faults import HostFaults
+from meshflow.core.dispatch.host_faults import PATIENCE_S, HostFaults
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
 
 _MAX_IDLE_LINES = 1024
 """The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
@@ -59,6 +60,7 @@ class WaitingCalls:
         self._last_number = 0
         self._delayed: list[tuple[float, int, Call, bytes]] = []
         """A heap of the calls that wait for their next attempt, with its time, and their code."""
+        self._avoids_until: OrderedDict[Function, float] = OrderedDict()
 
     @property
     def is_empty(self) -> bool:
@@ -118,16 +120,33 @@ class WaitingCalls:
         self._last_number += 1
         heapq.heappush(self._delayed, (at, self._last_number, call, code))
 
+    def limit_avoidance(self, function: Function, now: float) -> None:
+        """Let the calls that avoid some hosts go back there soon, unless another host takes part in the work. Otherwise
+        a mistyped path would only be reported when a busy host has a free slot."""
+        self._avoids_until.setdefault(function, now + PATIENCE_S)
+
     @property
     def due_at(self) -> float:
-        """The earliest time of `add_at`."""
-        return self._delayed[0][0] if self._delayed else math.inf
+        """When `add_due` is next due."""
+        return min(
+            self._delayed[0][0] if self._delayed else math.inf, next(iter(self._avoids_until.values()), math.inf)
+        )
 
     def add_due(self, now: float) -> None:
         """Add the calls whose time has come."""
         while self._delayed and self._delayed[0][0] <= now:
             _, _, call, code = heapq.heappop(self._delayed)
             self.add([call], code)
+        while self._avoids_until and next(iter(self._avoids_until.values())) <= now:
+            function, _ = self._avoids_until.popitem(last=False)
+            line = self._lines.get(function)
+            if line and line.waiting and not self._faults.can_compare(function.name, dict(function.avoided)):
+                calls, anywhere = [*line.waiting], replace(function, avoided=())
+                line.waiting.clear()
+                for call in calls:
+                    call.function = anywhere
+                self._touch(function)
+                self.add(calls, line.code)
 
     def forget_idle(self) -> None:
         """Forget the functions without calls, if there are too many."""

@@ -10,9 +10,10 @@ of its retries.
    code counts only in a streak, and against a node that works. For other errors, it is enough that the other node runs
    such a job and has failed none, because a broken host fails faster than a healthy one completes.
 
-A node with a streak is *excluded* from the kind for `_EXCLUSION_S`, and from all kinds if the errors point to its
-host. There is no evidence against a node in a job that fails on a working node too, nor in a type of error that does
-not point to the host and also happens on working nodes.
+A node with a streak is *excluded* from the kind, and from all kinds if the errors point to its host. The exclusion
+ends after `PATIENCE_S` if no other host can be compared, and otherwise after `_EXCLUSION_S`. There is no evidence
+against a node in a job that fails on a working node too, nor in a type of error that does not point to the host and
+also happens on working nodes.
 
 Invariants:
 1. A job is excused at most once for each host. On a single host, nothing is excused or excluded.
@@ -20,7 +21,7 @@ Invariants:
 """
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import NamedTuple
 
 from meshflow.core.dispatch.constraints import Avoided, Exclusions
@@ -31,6 +32,9 @@ from meshflow.protocol.outcomes import ErrorKind, Outcome
 from meshflow.protocol.structs import Struct
 
 _STREAK = 3
+
+PATIENCE_S = 5.0
+"""How long a mere suspicion holds work up while the other hosts are busy with other work."""
 
 _EXCLUSION_S = 60.0
 """After this time a node gets jobs again, because somebody may have fixed it. Its next failure excludes it at once."""
@@ -77,6 +81,9 @@ class _Record(Struct, frozen=False):
     streak: int = 0
     last: Failure | None = None
     """The last failure of the streak."""
+    last_kind: str = ""
+    excluded_at: float | None = None
+    """The start of the last exclusion in this streak."""
 
     @property
     def works(self) -> bool:
@@ -106,7 +113,7 @@ class Blames:
 
 class HostFaults:
     """What a dag run or a client has seen of the nodes. `noun` names a job in notes. `nodes_running` returns the nodes
-    that have jobs of a kind now, or are about to get some."""
+    that have jobs of a kind now."""
 
     def __init__(
         self, dispatcher: Dispatcher, noun: str, nodes_running: Callable[[str], Iterable[NodeId]], blames: Blames
@@ -114,7 +121,7 @@ class HostFaults:
         self.notes: list[str] = []
         """For the user. The owner removes them."""
         self.excluded: dict[str, dict[NodeId, float]] = {}
-        """By kind, the excluded nodes with the end of each exclusion."""
+        """By kind, the excluded nodes with the time at which each exclusion is reviewed."""
         self.revision = 0
         """Grows whenever `exclusions` may return something else for jobs that wait, which is once for each kind."""
         self._exclusions: dict[str, Exclusions] = {}
@@ -148,13 +155,26 @@ class HostFaults:
         tried, excluded = [failure.host for failure in history], self.excluded_from(kind)
         return [node for node in candidates if self._dispatcher.host(node) not in tried and node not in excluded]
 
+    def can_compare(self, kind: str, hosts: Container[str]) -> bool:
+        """Whether a host besides these works for a kind, or runs such a job."""
+        working = [node for node, record in self._records.get(kind, {}).items() if record.works]
+        return any(self._dispatcher.host(node) not in hosts for node in (*working, *self._nodes_running(kind)))
+
     # --- evidence ---
 
     def failed(
-        self, kind: str, history: History, failure: Failure, candidates: Sequence[NodeId], now: float
+        self,
+        kind: str,
+        history: History,
+        failure: Failure,
+        candidates: Sequence[NodeId],
+        now: float,
+        *,
+        more_wait: bool = False,
     ) -> History:
         """Returns the history of the job with this failure, whose `is_excused` is the verdict. The `candidates` are the
-        healthy nodes that could make the next attempt; none if the job may not be repeated."""
+        healthy nodes that could make the next attempt; none if the job may not be repeated. `more_wait`: further
+        jobs of the kind wait, so other nodes are about to run some."""
         history = (*(each for each in history[:-_MAX_HISTORY] if each.is_excused), *history[-_MAX_HISTORY:])
         if not self._dispatcher.has_hosts:
             return (*history, failure)
@@ -165,9 +185,10 @@ class HostFaults:
             failure = self._count(kind, failure, now)
         else:
             self._forgive_alike(kind, failure)
-        return (*history, failure._replace(is_excused=self._is_excused(kind, (*history, failure), candidates)))
+        is_excused = self._is_excused(kind, (*history, failure), candidates, more_wait)
+        return (*history, failure._replace(is_excused=is_excused))
 
-    def _is_excused(self, kind: str, history: History, candidates: Sequence[NodeId]) -> bool:
+    def _is_excused(self, kind: str, history: History, candidates: Sequence[NodeId], more_wait: bool) -> bool:
         *earlier, failure = history
         if any(each.is_excused and each.host == failure.host for each in earlier):  # invariant 1
             return False
@@ -180,7 +201,7 @@ class HostFaults:
         if failure.error_kind is ErrorKind.OTHER:
             return has_working_node and self._record(kind, failure.node).streak >= _STREAK
         clean = {node for node, each in others.items() if not each.streak}
-        return has_working_node or (bool(clean) and not clean.isdisjoint(self._nodes_running(kind)))
+        return has_working_node or (bool(clean) and (more_wait or not clean.isdisjoint(self._nodes_running(kind))))
 
     def completed(self, kind: str, node: NodeId, history: Sequence[Failure], now: float) -> None:
         """A node has completed jobs of a kind. `history` has the earlier failures of these jobs."""
@@ -214,8 +235,11 @@ class HostFaults:
     def _count(self, kind: str, failure: Failure, now: float) -> Failure:
         for scope in _scopes(kind, failure):
             record = self._record(scope, failure.node)
-            record.streak, record.last = record.streak + 1, failure
-            if record.streak >= _STREAK:
+            record.streak, record.last, record.last_kind = record.streak + 1, failure, kind
+            if record.streak < _STREAK or failure.node in self.excluded.get(scope, ()):
+                continue
+            if record.excluded_at is None or self.can_compare(kind, [failure.host]):
+                record.excluded_at = now
                 self._exclude(scope, failure.node, now)
         return failure._replace(is_counted=True)
 
@@ -231,18 +255,19 @@ class HostFaults:
                 self._set_streak(kind, node, 0)
 
     def _set_streak(self, kind: str, node: NodeId, streak: int) -> None:
-        self._record(kind, node).streak = streak
-        if streak < _STREAK and node in self.excluded.get(kind, ()):
-            self._end_exclusion(kind, node)
+        record = self._record(kind, node)
+        record.streak = streak
+        if streak < _STREAK:
+            record.excluded_at = None
+            if node in self.excluded.get(kind, ()):
+                self._end_exclusion(kind, node)
 
     def _exclude(self, kind: str, node: NodeId, now: float) -> None:
         if kind not in self._exclusions:
             self._exclusions[kind] = Exclusions()
             self.revision += 1
-        is_new = node not in self.excluded.setdefault(kind, {})
-        self.excluded[kind][node] = now + _EXCLUSION_S
-        if is_new:
-            self._publish(kind)
+        self.excluded.setdefault(kind, {})[node] = now + PATIENCE_S
+        self._publish(kind)
 
     def _end_exclusion(self, kind: str, node: NodeId) -> None:
         del self.excluded[kind][node]
@@ -268,7 +293,12 @@ class HostFaults:
         """End the exclusions whose time is over."""
         over = [(kind, node) for kind, nodes in self.excluded.items() for node, until in nodes.items() if now >= until]
         for kind, node in over:
-            self._end_exclusion(kind, node)
+            record = self._record(kind, node)
+            until = (record.excluded_at or 0.0) + _EXCLUSION_S
+            if now < until and self.can_compare(record.last_kind, [self._dispatcher.host(node)]):
+                self.excluded[kind][node] = until
+            else:
+                self._end_exclusion(kind, node)
 
     def deadline(self) -> float:
         """When `readmit` is next due."""

@@ -22,7 +22,7 @@ from meshflow.protocol.effects import Effect, Emit
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.messages import Completed, Finished, Output, Reports, Returned
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
-from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, Value
 from meshflow.protocol.structs import replace
 
@@ -102,7 +102,13 @@ class ReportHandler:
 
     def _completed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
         self._chain_length.note_duration(end.ended_at - end.started_at)
-        self._placement.completed((end.task,), sender, now)
+        caught = next((note.error for note in end.facts.notes if note.error), None) if end.facts else None
+        if caught is None:
+            self._placement.completed((end.task,), sender, now)
+        elif self._placement.failed(end.task, sender, outcome := Outcome(Cause.RAISED, caught.line, error=caught), now):
+            self._blobs.discard(end.task, end.value)  # It has only the errors of durable calls.
+            excused = replace(end, state=State.FAILED, value=Value(), retry=True, is_excused=True)
+            return self._attempts.end(with_outcome(excused, outcome), now)
         if report.length:
             self.list_lengths[end.task] = report.length
         effects = self._attempts.log_end(end)

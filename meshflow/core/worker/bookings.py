@@ -10,6 +10,7 @@ Invariants:
 3. The first want that asks for it *holds*: what one such job needs is kept for it as it becomes free. Memory is only
    kept once the devices and named resources are there, and cpus once the memory is, so other jobs run meanwhile.
    A want does not hold if it needs what a waiting task keeps, whose children could then never start.
+   A want with a higher priority than other waiting jobs holds without asking.
 4. Bookings and wants lapse if their owner is silent.
 """
 
@@ -127,10 +128,18 @@ class Bookings:
         return with_devices(to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0}), devices)
 
     def book(
-        self, present: Container[Attempt], lending: Container[Attempt], idle_slots: int, plain_waits: bool, now: float
+        self,
+        present: Container[Attempt],
+        lending: Container[Attempt],
+        idle_slots: int,
+        plain_waits: bool,
+        now: float,
+        plain_priority: int | None = None,
+        clients: Container[NodeId] = (),
     ) -> dict[NodeId, list[str]]:
         """Book what is free. Returns the needs of the new bookings, by owner. `present` are the attempts on this node,
-        and `lending` those that wait for others. `idle_slots` would be free if each of them took one."""
+        and `lending` those that wait for others. `idle_slots` would be free if each of them took one.
+        `plain_priority` is the highest of the plain tasks that wait at any owner. Calls of `clients` ignore it."""
         self._expire(present, now)
         wide = sum(job.needs[CPUS] - 1 for attempt, job in self._jobs.items() if attempt not in lending)
         self.kept_slots = wide + sum(each.needs[CPUS] for booked in self._booked.values() for each in booked)
@@ -142,12 +151,15 @@ class Bookings:
         new: dict[NodeId, list[str]] = {}
         held_slots = 0
         wants = sorted(self._wants.values(), key=_order)
+        lowest = min(wants[-1].want.priority if wants else 0, math.inf if plain_priority is None else plain_priority)
         for at, each in enumerate(wants):  # It grows: a want that was served comes again after the others.
             key, needs = (each.owner, each.want.needs), self._amounts(each.want.needs)
             if each.count <= len(self._booked.get(key, ())):
                 continue
-            missing, holds = lacking(needs, free), each.want.holds and not self._held
+            missing, holds = lacking(needs, free), (each.want.holds or each.want.priority > lowest) and not self._held
             has_turn = self._has_turn(each.want, used, needs[CPUS]) if plain_waits else each.want.precedence >= 0
+            if plain_priority is not None and each.want.priority != plain_priority and each.owner not in clients:
+                has_turn = each.want.priority > plain_priority or (has_turn and not plain_waits)
             if has_turn and not missing:
                 self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S))
                 new.setdefault(each.owner, []).append(each.want.needs)

@@ -43,7 +43,7 @@ class Callers:
         self._checks: dict[NodeId, _LivenessCheck] = {}
         self._calls: dict[NodeId, tuple[float, tuple[OpenCalls, ...]]] = {}
 
-    def __contains__(self, client: NodeId) -> bool:
+    def __contains__(self, client: object) -> bool:
         return client in self._contact_at
 
     def add(self, client: NodeId, now: float) -> None:

@@ -111,6 +111,12 @@ class Credit:
         return len(self._busy)
 
     @property
+    def top_priority(self) -> int | None:
+        """The highest priority among such owners, without clients; None: there is no such owner."""
+        priorities = [self._owners[owner].priority for owner in self._busy]
+        return max([each for each in priorities if each is not None], default=None)
+
+    @property
     def is_wanted(self) -> bool:
         """Whether an owner has jobs for which it has got no credit."""
         return any(owner not in self._unused for owner in self._demanding)
