@@ -110,7 +110,7 @@ class Names(Sequence[str]):
 
     def __init__(self, names: Sequence[str]) -> None:
         self._text = "".join(names)
-        self._starts = array("Q", accumulate(map(len, names), initial=0))
+        self._starts = array("I" if len(self._text) < 2**32 else "Q", accumulate(map(len, names), initial=0))
 
     def __len__(self) -> int:
         return len(self._starts) - 1

@@ -129,16 +129,15 @@ class DagScheduler:
 
     def make_ready(self, tasks: Sequence[int]) -> None:
         """The parents of these tasks are done. Tasks that wait or run already do not change."""
-        codes, ready = self.states.codes, []
-        for task in tasks:
-            if codes[task] == UPSTREAM:
-                ready.append(task)
-            elif codes[task] == CHAINED:  # invariant 4
+        codes = self.states.codes
+        others = [task for task in tasks if codes[task] != UPSTREAM]
+        for task in others:
+            if codes[task] == CHAINED:  # invariant 4
                 attempt, node = self.active.get(task)
                 self.record(TasksQueued((task,)))  # Clients that watch get each state.
                 self.record(TaskStarted(task, attempt.attempt, attempt.epoch, node))
-        if ready:
-            self._route(ready, is_new=True)
+        if len(others) < len(tasks):  # There may be a million, so they are only copied if necessary.
+            self._route(self.states.select(tasks, UPSTREAM) if others else tasks, is_new=True)
 
     def reschedule(self, task: int, retry_at: float | None = None) -> None:
         """The task no longer has an attempt on a node. Unless it has ended, it waits for another attempt, which starts

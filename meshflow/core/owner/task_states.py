@@ -73,10 +73,10 @@ class TaskStates:
 
     def move(self, tasks: Iterable[int], target: TaskState) -> None:
         """Change the state of these tasks."""
-        codes, sources = self.codes, self.transitions.setdefault(target, {})
+        codes, sources, code = self.codes, self.transitions.setdefault(target, {}), int(target)
         for task in tasks:
             sources[codes[task]] = task
-            codes[task] = target
+            codes[task] = code
 
     def select(self, tasks: Iterable[int], *states: TaskState) -> list[int]:
         """Those of the tasks that have one of the states, each once."""

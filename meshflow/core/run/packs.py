@@ -45,6 +45,10 @@ def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Ite
         return
     kinds = list(map(kind, tasks))
     is_one_kind = kinds.count(kinds[0]) == len(kinds)
+    if is_one_kind and len(tasks) <= size:
+        del kinds  # There may be a million.
+        yield tasks
+        return
     starts = [0] if is_one_kind else [0, *(at for at in range(1, len(kinds)) if kinds[at] != kinds[at - 1])]
     for start, end in zip(starts, [*starts[1:], len(kinds)], strict=True):
         yield from (list(tasks[at : min(end, at + size)]) for at in range(start, end, size))
