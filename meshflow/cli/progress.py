@@ -223,7 +223,7 @@ class Progress:
         """Print how the run ended, so that its error comes last. `has_values`: results were printed just now."""
         self.clear()
         view = self._view
-        for sentence in notes.sentences(view.notes):
+        for sentence in notes.sentences(view.task_notes):
             echo(f"note: {sentence}", file=self._err)
         traceback = view.outcome.details
         lines_after = self._line_count - self._traced.get(traceback, 0)

@@ -26,7 +26,7 @@ from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.moved import former_names
 from meshflow.protocol.graph import DagSpec, WorkflowSpec
-from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Batch,
@@ -226,7 +226,12 @@ class RunView:
         return Counts(sum(dag.counts.total for dag in dags), sum(dag.counts.done for dag in dags))
 
     @property
-    def notes(self) -> tuple[Note, ...]:
+    def notes(self) -> str:
+        """`task_notes` as text, with a line for each."""
+        return encode_reason(Outcome(Cause.NONE, notes=self.task_notes))
+
+    @property
+    def task_notes(self) -> tuple[Note, ...]:
         """Those of all tasks so far (`core/run/notes.py`)."""
         return merged((), [note for dag in self.dags.values() for note in dag.notes])
 

@@ -65,6 +65,7 @@ class MongodStandIn:
 
     def stop(self) -> None:
         """Break all connections and take no more; what was written stays."""
+        _shut(self._listener)  # Otherwise its thread may go on to accept for a later socket with the same descriptor.
         self._listener.close()
         self.hang_up()
 

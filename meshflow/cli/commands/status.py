@@ -148,7 +148,7 @@ def show_run(
     _show_head(view, summary, now, time_format)
     waits = {}
     if view.state.is_final:
-        for sentence in notes.sentences(view.notes):
+        for sentence in notes.sentences(view.task_notes):
             echo(f"note: {sentence}")
     else:
         show_reason(explain_run(run, reports, view=view), now, with_details=False)

@@ -164,7 +164,11 @@ def with_notes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> 
     """The reason of a whole run, with all else that its user should know."""
     misfits = (text for dag in view.dags.values() for text in dag.misfits)
     problems = () if view.state.is_final else hindered_nodes(reports)
-    sentences = *notes.sentences(view.notes), *misfits, *(each.text for each in problems if each.code != "failing_node")
+    sentences = (
+        *notes.sentences(view.task_notes),
+        *misfits,
+        *(each.text for each in problems if each.code != "failing_node"),
+    )
     said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
     return replace(reason, because=(*reason.because, *said))
 

@@ -312,7 +312,7 @@ class RunHandle:
         self._record = replace(
             self._client.load(self.id),
             state=view.state,
-            reason=encode_reason(replace(view.outcome, notes=view.notes)),
+            reason=encode_reason(replace(view.outcome, notes=view.task_notes)),
             started_at=view.started_at,
             ended_at=view.ended_at,
             total=view.counts.total,
