@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
     from meshflow.config.default_settings import DEFAULT_TEXT as default_config
+    from meshflow.config.parameter_files import read_params
     from meshflow.containers.container_task import ContainerTask
     from meshflow.core.notices import Notice
     from meshflow.core.reasons import Reason
@@ -103,6 +104,7 @@ __all__ = [
     "local",
     "optional",
     "progress",
+    "read_params",
     "read_rows",
     "shared_client",
     "task",
@@ -121,6 +123,7 @@ _NAMES = {
     "client.schedules": "Schedules",
     "config.config": "Config",
     "config.default_settings": "default_config",
+    "config.parameter_files": "read_params",
     "containers.container_task": "ContainerTask",
     "core.notices": "Notice",
     "core.reasons": "Reason",

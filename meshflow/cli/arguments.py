@@ -1,5 +1,6 @@
 """The common arguments of all commands that submit: a workflow and its arguments."""
 
+import os
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -36,10 +37,24 @@ timeout_option = click.option(
 )
 
 
+_PARAMS = "meshflow.params"
+
+params_option = click.option(
+    "--params",
+    multiple=True,
+    type=click.Path(readable=False),
+    metavar="[NAME=]FILE",
+    expose_value=False,
+    callback=lambda ctx, _, files: ctx.meta.update({_PARAMS: files}),
+    help="Arguments from a YAML, JSON or TOML file; may be repeated. A.B=VALUE overrides one nested value.",
+)
+"""For commands that call `read_arguments`."""
+
 workflow_arguments = stacked(
     click.argument("workflow", shell_complete=workflows),
     click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]..."),
     click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="An argument of the workflow."),
+    params_option,
     click.option("-q", "--queue", default="workflow", show_default=True, help="Queue of the workflow run."),
 )
 
@@ -84,6 +99,30 @@ resource_options = stacked(
     click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
 )
 """For commands that start a node."""
+
+
+def params_files() -> tuple[str, ...]:
+    """The values of `--params` of the running command."""
+    ctx = click.get_current_context(silent=True)
+    return () if ctx is None else ctx.meta.get(_PARAMS, ())
+
+
+def read_arguments(pairs: Iterable[str]) -> dict[str, Any]:
+    """The arguments of the running command: those in the files of `--params`, and then `pairs`, which override them.
+
+    Raises: as `parse_pairs` and `read_params`.
+    """
+    typed = parse_pairs(pairs)
+    if not (files := params_files()):
+        return typed
+    from meshflow.config.parameter_files import read_files
+
+    return read_files(_name_and_file(text.rstrip("\r")) for text in files) | typed
+
+
+def _name_and_file(text: str) -> tuple[str, str]:
+    name, separator, file = text.partition("=")
+    return (name, file) if separator and "/" not in name and not os.path.exists(text) else ("", text)
 
 
 def parse_pairs(pairs: Iterable[str]) -> dict[str, str]:

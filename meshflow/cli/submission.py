@@ -6,7 +6,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from meshflow.cli.arguments import parse_pairs
+from meshflow.cli.arguments import read_arguments
 from meshflow.cli.base import hint, open_client
 from meshflow.rare_collection import rarely_collected
 
@@ -27,7 +27,7 @@ def load_submission(
     Raises: as `resolver.prepare`, and:
         click.UsageError: an argument is not of the form `name=value`.
     """
-    arguments = parse_pairs(pairs)
+    arguments = read_arguments(pairs)
     from meshflow.client.resolver import prepare
 
     for name in _PRELOADED:
@@ -44,7 +44,7 @@ def _warn_of_mistakes(workflow: "Workflow") -> None:
     if not workflow.dag_names:
         hint(f"note: {workflow.name!r} defines no workflow, so its run does nothing; is `@workflow` missing?")
     declared = [option.name for option in workflow.parameters]
-    for name in workflow.provided_arguments if workflow.dags else ():
+    for name in workflow.parameters.resolve(workflow.provided_arguments, has_dags=True) if workflow.dags else ():
         if name not in declared:
             close = difflib.get_close_matches(name, declared, 1)
             suggestion = f"; did you mean {close[0]!r}?" if close else ""

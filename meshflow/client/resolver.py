@@ -168,7 +168,6 @@ def prepare(
                 packed = pack(loaded, warm=warm, deferred=deferred)
             case Function(function):
                 check_not_importing(function.function.__code__.co_filename)
-                function.check_known(arguments or {})
                 loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
                 packed = pack(loaded, arguments, warm=warm, deferred=deferred)
             case Loaded(loaded):
@@ -271,6 +270,7 @@ def pack_file(
     flow, folder = load_flow(source, config), ""
     if base_folder:
         arguments, folder = rebase_for_retry(flow.parameters, arguments or {}, new, base_folder)
+    arguments = flow.parameters.resolve(arguments or {})
     with working_in(folder):
         submission = flow.pack(arguments)
     folder = (folder or current_folder()) if relative_path_arguments(flow.parameters, arguments or {}) else ""

@@ -212,7 +212,7 @@ class _Reloader:
         """
         submitted = self._submitted()
         with fetched_by(fetcher(self._client, self._old.run)):
-            given = {name: self._argument(name) for name in submitted.given} | dict(changes)
+            given = {name: self._argument(name) for name in submitted.given if name not in changes} | dict(changes)
         declared = Environments(self._old_spec.environment if self._old_spec else "")
         with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
             packed = self._pack(submitted, given, changes)
@@ -320,7 +320,7 @@ class _Reloader:
             if submitted.function not in workflow.dag_names:
                 raise _CannotReload(f"{submitted.path} has no workflow {submitted.function!r} any more")
             workflow.narrow(submitted.function)
-        new = [name for name in changes if name not in submitted.given]
+        new = [name for name in workflow.parameters.resolve(given, has_dags=True) if name not in submitted.given]
         workflow.parameters.check_known(new, f"workflow {workflow.name!r}")
         return self._repack(workflow, given, changes, submitted.folder, self._program_code())
 

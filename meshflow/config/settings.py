@@ -393,6 +393,8 @@ def _unknown(word: str, section: str, known: list[str]) -> str:
     where = f"in section {section!r}" if section else "at the top level"
     close = difflib.get_close_matches(word, known, 1)
     hint = f"did you mean {close[0]!r}?" if close else f"known keys are {', '.join(known)}"
+    if not section:
+        hint += " (for a file with parameters of a workflow, use --params)"
     return f"unknown key {word!r} {where}; {hint}"
 
 

@@ -22,6 +22,32 @@ class Spelled(str):
         return Spelled, (str(self), self.value)
 
 
+class FileValue:
+    """A value in a file with parameters. `content` is a scalar, or a list or dictionary of further `FileValue`.
+    `place` names the file in messages."""
+
+    __slots__ = ("content", "place")
+
+    def __init__(self, content: Any, place: str) -> None:
+        self.content, self.place = content, place
+
+    @classmethod
+    def of(cls, value: Any, place: str) -> Self:
+        """The tree for a parsed value. It shares no parts, even if YAML aliases do."""
+        if isinstance(value, dict):
+            return cls({key: cls.of(each, place) for key, each in value.items()}, place)
+        return cls([cls.of(each, place) for each in value] if isinstance(value, list) else value, place)
+
+    def spelled(self) -> Any:
+        """The parsed value."""
+        if isinstance(self.content, dict):
+            return {key: each.spelled() for key, each in self.content.items()}
+        return [each.spelled() for each in self.content] if isinstance(self.content, list) else self.content
+
+    def __repr__(self) -> str:
+        return f"<{unspelled(self.spelled())!r} from {self.place}>"
+
+
 def unspelled(value: Any, keep: Collection[str] = (), pick: Callable[[Spelled], Any] = attrgetter("value")) -> Any:
     """A copy in which `pick` has replaced each `Spelled`, except below the keys in `keep`."""
     if isinstance(value, Spelled):

@@ -144,6 +144,7 @@ class Flow:
         """
         run_options, given = run_arguments(parameters, run_config)
         shipped = self.ship(config)
+        given = dict(shipped.parameters.resolve(given))
         known = [option.name for option in shipped.parameters]
         for name in given:
             if name not in known:

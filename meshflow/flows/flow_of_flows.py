@@ -177,6 +177,7 @@ class FlowOfFlows:
         """
         run_options, given = run_arguments(parameters, run_config)
         options = self.parameters
+        given = dict(options.resolve(given))
         self._check_known(given, options)
         require_arguments(self.name, options, given)
         native = {name: encode(value, name) for name, value in options.document(given).items()}

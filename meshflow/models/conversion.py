@@ -43,8 +43,8 @@ from meshflow.models.named_fields import has_fields
 from meshflow.system.node_paths import NodePath
 from meshflow.system.platforms import IS_WINDOWS
 
-_COLLECTIONS: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
-_COLLECTIONS |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
+COLLECTIONS: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
+COLLECTIONS |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
 """The types whose items a text may list, and the containers for these items."""
 
 _TIME_TYPES = {date: "2026-03-31", datetime: "2026-03-31T18:30", time: "18:30"}
@@ -60,6 +60,10 @@ _THOUSANDS = re.compile(r"\s*[-+]?[1-9]\d{0,2}(\.\d{3})+\s*")
 
 _TUPLE_REPR = re.compile(r"^\(([^()]*,[^()]*)\)$")
 """Several values in the form in which Python prints a tuple."""
+
+_BLOCK_LIST = re.compile(r"^\ufeff? *-\s", re.MULTILINE)
+_BLOCK_MAPPING = re.compile(r":(\s|$)")
+"""YAML without brackets, as in a file."""
 
 _TYPOGRAPHIC_QUOTES = re.compile("[\\[{,:]\\s*[“”„]")
 """Typographic quotes at the beginning of a text. Mail programs create them from plain ones."""
@@ -84,13 +88,13 @@ def convert_to(value: object, kind: Any) -> Any:
     """
     if isinstance(value, str):
         return _parse(value, kind)
-    if type(value) not in _PLAIN or (isinstance(kind, type) and isinstance(value, kind)):
+    if type(value) not in _PLAIN or (isinstance(kind, type) and not is_typeddict(kind) and isinstance(value, kind)):
         return value
     if not _contains_record(kind):  # For these, msgspec ignores unknown fields.
         with suppress(msgspec.ValidationError, TypeError, ValueError):
             return msgspec.convert(value, kind, dec_hook=_decode_custom, str_keys=True)
     try:
-        return _build(value, value, kind)
+        return build(value, value, kind)
     except Exception:  # Classes of users may refuse it in any way.
         return value
 
@@ -107,38 +111,51 @@ def _encode_custom(value: Any) -> object:
     return value.model_dump(mode="json") if hasattr(value, "model_dump") else str(value)  # Those of pydantic have it.
 
 
-def _unwrap_type(kind: Any) -> Any:
+def unwrap_type(kind: Any) -> Any:
     """The type behind a NewType, an alias or an Annotated."""
     while (inside := getattr(kind, "__supertype__", getattr(kind, "__value__", kind))) is not kind:
         kind = inside[parts] if (parts := get_args(kind)) else inside
     return (
-        _unwrap_type(get_args(kind)[0]) if get_origin(kind) is Annotated else Any if isinstance(kind, TypeVar) else kind
+        unwrap_type(get_args(kind)[0]) if get_origin(kind) is Annotated else Any if isinstance(kind, TypeVar) else kind
     )
 
 
 def _parse(text: str, kind: Any) -> Any:
-    kind = _unwrap_type(kind)
+    kind = unwrap_type(kind)
     if kind in (Any, object, str):
         return text
     origin, kinds = get_origin(kind) or kind, get_args(kind)
     if origin in (Union, UnionType):
         return _parse_union(text, kinds)
-    if origin in _COLLECTIONS:
+    if origin in COLLECTIONS:
+        if _BLOCK_LIST.search(text):
+            return _parse_structure(text, kind)
         text = _as_list(text.strip(), origin, kinds)
         if text.startswith("["):
             return _parse_structure(text, kind)
         items = next(csv.reader([text], skipinitialspace=True), [])
-        return _COLLECTIONS[origin](map(_parse, items, _item_kinds(kinds, len(items), is_comma_separated=True)))
+        return COLLECTIONS[origin](map(_parse, items, item_kinds(kinds, len(items), is_comma_separated=True)))
     if _is_numpy_type(origin, "ndarray"):
         return _parse_structure(text if text.lstrip().startswith("[") else f"[{text}]", kind)
-    is_structure = text.lstrip().startswith(("[", "{"))
-    if not (is_structure and _fields(origin)):
+    is_structure = text.lstrip().startswith(("[", "{")) or (takes_mapping(kind) and _BLOCK_MAPPING.search(text))
+    if not (is_structure and field_types(origin)):
         try:
             return _parse_scalar(text, kind)
         except ValueError:
             if not is_structure:
                 raise
     return _parse_structure(text, kind)
+
+
+def takes_mapping(kind: Any) -> bool:
+    """Whether values of the type are written as a mapping."""
+    origin = get_origin(kind) or kind
+    return has_fields(origin) or is_model(origin) or (isinstance(origin, type) and issubclass(origin, Mapping))
+
+
+def is_model(kind: Any) -> bool:
+    """Whether the type is a model of pydantic."""
+    return hasattr(kind, "__pydantic_root_model__")
 
 
 def _parse_union(text: str, kinds: Sequence[Any]) -> Any:
@@ -175,13 +192,13 @@ def _as_list(text: str, origin: Any, kinds: Sequence[Any]) -> str:
     return _TUPLE_REPR.sub(r"[\1]", text)
 
 
-def _item_kinds(kinds: Sequence[Any], count: int, *, is_comma_separated: bool = False) -> Sequence[Any]:
+def item_kinds(kinds: Sequence[Any], count: int, *, is_comma_separated: bool = False) -> Sequence[Any]:
     """The type of each of `count` items. `is_comma_separated`: the items were typed with only commas between them."""
     if len(kinds) < 2 or kinds[-1] is ...:
         kinds = [kinds[0] if kinds else Any] * count
     if len(kinds) != count:
         raise ValueError(f"expected {len(kinds)} values with commas between them, not {count}")
-    if is_comma_separated and any(get_origin(kind) in _COLLECTIONS for kind in kinds):
+    if is_comma_separated and any(get_origin(kind) in COLLECTIONS for kind in kinds):
         raise ValueError("expected lists in a list, such as [[1, 2], [3, 4]]")
     return kinds
 
@@ -248,9 +265,14 @@ def _parse_time(text: str, kind: Any) -> Any:
 
 def _parse_structure(text: str, kind: Any) -> Any:
     """Read a text in YAML, which includes JSON."""
-    value = unspelled(_from_yaml(text, "spelled"), pick=lambda one: str(one) if _LABEL.fullmatch(one) else one.value)
+    value = untyped(_from_yaml(text, "spelled"))
     spelled = _from_yaml(text, "texts")
-    return _build(value, _with_nulls(value, spelled) if "null" in text and _is_json(text) else spelled, kind)
+    return build(value, _with_nulls(value, spelled) if "null" in text and _is_json(text) else spelled, kind)
+
+
+def untyped(spelled: Any) -> Any:
+    """The meaning of a `Spelled` value for which no type is known."""
+    return unspelled(spelled, pick=lambda one: str(one) if _LABEL.fullmatch(one) else one.value)
 
 
 def _is_json(text: str) -> bool:
@@ -279,24 +301,24 @@ def _from_yaml(text: str, form: Form) -> Any:
         raise ValueError(str(problem)) from None
 
 
-def _build(value: Any, spelled: Any, kind: Any) -> Any:
+def build(value: Any, spelled: Any, kind: Any) -> Any:
     """A value of a document, converted to that type. `spelled` is the value as it was typed, with texts for numbers and
     dates. If the value comes from a program, both are the same."""
-    kind = _unwrap_type(kind)
+    kind = unwrap_type(kind)
     origin, kinds = get_origin(kind) or kind, get_args(kind)
     if kind in (Any, object) or (value is None and NoneType in (kind, *kinds)):
         return value
     if origin in (Union, UnionType):
         return _build_union(value, spelled, kinds)
-    if isinstance(value, list) and origin in _COLLECTIONS:
-        return _COLLECTIONS[origin](map(_build, value, spelled, _item_kinds(kinds, len(value))))
+    if isinstance(value, list) and origin in COLLECTIONS:
+        return COLLECTIONS[origin](map(build, value, spelled, item_kinds(kinds, len(value))))
     if isinstance(value, list) and _is_numpy_type(origin, "ndarray"):
         return _build_array(value, kinds)
-    if isinstance(value, list | dict) and (fields := _fields(origin)):
+    if isinstance(value, list | dict) and (fields := field_types(origin)):
         return _build_record(origin, fields, value, spelled)
     if isinstance(value, dict) and isinstance(origin, type) and issubclass(origin, Mapping):
         return _build_mapping(value, spelled, origin, kinds or (Any, Any))
-    if isinstance(spelled, str) and origin not in _COLLECTIONS:
+    if isinstance(spelled, str) and origin not in COLLECTIONS:
         return _parse(spelled, kind)
     return kind(value) if isinstance(kind, type) and issubclass(kind, Enum) else _convert(value, kind)
 
@@ -309,23 +331,23 @@ def _build_union(value: Any, spelled: Any, kinds: Sequence[Any]) -> Any:
     problems: list[Exception] = []
     for kind in kinds:
         try:
-            return _build(value, spelled, kind)
+            return build(value, spelled, kind)
         except (ValueError, TypeError) as problem:
             problems.append(problem)
     raise problems[0]
 
 
 def _build_mapping(value: dict[Any, Any], spelled: dict[Any, Any], kind: Any, kinds: Sequence[Any]) -> Any:
-    if len(spelled) != len(value):  # Values that are merged by `<<` are written elsewhere.
+    if "<<" in spelled or len(spelled) != len(value):  # Values that are merged by `<<` are written elsewhere.
         spelled = value
     result = {}
     for (key, part), (name, part_spelled) in zip(value.items(), spelled.items(), strict=True):
-        converted_key = key if _unwrap_type(kinds[0]) is Any else _parse(str(name), kinds[0])
+        converted_key = key if unwrap_type(kinds[0]) is Any else _parse(str(name), kinds[0])
         result[converted_key] = _build_field(name, part, part_spelled, kinds[1])
     return result if isabstract(kind) else kind(result)
 
 
-def _fields(kind: Any) -> dict[str, Any]:
+def field_types(kind: Any) -> dict[str, Any]:
     """The types of the fields of a class such as a dataclass, by name; empty for other types."""
     if not has_fields(kind):
         return {}
@@ -335,7 +357,7 @@ def _fields(kind: Any) -> dict[str, Any]:
 
 def _contains_record(kind: Any) -> bool:
     """Whether a type contains such a class."""
-    return bool(_fields(get_origin(kind) or kind)) or any(map(_contains_record, get_args(kind)))
+    return bool(field_types(get_origin(kind) or kind)) or any(map(_contains_record, get_args(kind)))
 
 
 def _build_record(kind: Any, fields: dict[str, Any], value: Any, spelled: Any) -> Any:
@@ -346,19 +368,36 @@ def _build_record(kind: Any, fields: dict[str, Any], value: Any, spelled: Any) -
         value, spelled = (dict(zip(fields, each, strict=False)) for each in (value, spelled))
     if unknown := [name for name in value if name not in fields]:
         raise ValueError(f"there is no field {unknown[0]!r}, but {', '.join(fields)}")
+    parts = {name: _build_field(name, part, spelled.get(name, part), fields[name]) for name, part in value.items()}
+    return construct(kind, fields, parts)
+
+
+def construct(kind: Any, fields: Iterable[str], value: dict[str, Any]) -> Any:
+    """An object of a class with fields, from converted values. Raises ValueError: a field is missing."""
     required = getattr(kind, "__required_keys__", None)
     if required is None:
         required = [name for name, each in signature(kind).parameters.items() if each.default is Parameter.empty]
     if missing := [name for name in fields if name in required and name not in value]:
         raise ValueError(f"the field {missing[0]!r} is missing")
-    return kind(
-        **{name: _build_field(name, part, spelled.get(name, part), fields[name]) for name, part in value.items()}
-    )
+    return kind(**value)
+
+
+def field_default(kind: Any, name: str) -> Any:
+    """The default of a field of such a class; None if it has none."""
+    if is_typeddict(kind):
+        return None
+    factory = getattr(getattr(kind, "__dataclass_fields__", {}).get(name), "default_factory", None)
+    if hasattr(kind, "__attrs_attrs__"):
+        factory = getattr(getattr(kind.__attrs_attrs__, name).default, "factory", None)
+    elif hasattr(kind, "__struct_fields__"):
+        factory = next(each.default_factory for each in msgspec.structs.fields(kind) if each.name == name)
+    default = factory() if callable(factory) else signature(kind).parameters[name].default
+    return None if default is Parameter.empty else default
 
 
 def _build_field(name: object, value: Any, spelled: Any, kind: Any) -> Any:
     try:
-        return _build(value, spelled, kind)
+        return build(value, spelled, kind)
     except (ValueError, TypeError) as problem:
         raise ValueError(f"{name}: {problem}") from None
 
@@ -378,7 +417,7 @@ def _build_array(value: list[Any], kinds: Sequence[Any]) -> Any:
 
 
 def _convert(value: object, kind: Any) -> Any:
-    if fields := _fields(kind):
+    if fields := field_types(kind):
         raise ValueError(f"expected a text such as {{{next(iter(fields))}: ...}}, as JSON or YAML")
     try:
         return msgspec.convert(value, kind, strict=not isinstance(value, str), dec_hook=_decode_custom)

@@ -9,6 +9,7 @@ from copy import copy
 from datetime import datetime
 from typing import Any, Self, Union
 
+from meshflow.config.spelling import FileValue
 from meshflow.config.yes_no import parse_bool
 from meshflow.errors import WorkflowArgumentError
 from meshflow.labels import without_secrets
@@ -36,12 +37,25 @@ class JsonText(str):
         return copy, (self.value,)
 
 
+class DocumentValue:
+    """An argument that has its form for documents already, such as the dictionary for a dataclass. The run records
+    this form, which people can read, and the workflow gets the converted value."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __reduce__(self) -> tuple[Callable[[Any], Any], tuple[object]]:
+        return copy, (self.value,)
+
+
 class Option:
     """A parameter of a workflow. With a default of None it is required; False, 0 and '' are normal defaults."""
 
     _is_annotated = False
     """Whether `type` is the annotation of a function, which may be any type."""
     _may_be_none = False
+    keeps_spelling = False
+    """Whether `convert` takes the values of files as `Spelled`."""
 
     def __init__(self, name: str, default: Any = None, help: str | None = None, type: Any = str) -> None:
         """Values are converted to `type`, which may be str, int, float or bool. With any other type they are not
@@ -87,6 +101,11 @@ class Option:
         return option
 
     @property
+    def is_annotated(self) -> bool:
+        """Whether this is the parameter of a function."""
+        return self._is_annotated
+
+    @property
     def is_required(self) -> bool:
         """Whether a value must be given."""
         return self._default is None and not self._may_be_none
@@ -98,10 +117,12 @@ class Option:
             WorkflowArgumentError: it cannot be converted.
         """
         kind, default = self._type, self._default
+        if isinstance(value, DocumentValue):
+            value = value.value
         if value is None and (self._may_be_none or (self._is_annotated and kind is str)):
             return None
         if self._is_annotated and kind is Any and isinstance(value, str):
-            kind = str if default is None else _type_of(default)
+            kind = str if default is None else type_of_default(default)
         try:
             if kind is bool:
                 return parse_bool(value)
@@ -152,6 +173,8 @@ class Option:
         converted = self.convert(value)
         if not self._is_annotated or type(converted) in (str, int, float, bool):
             return converted
+        if isinstance(value, DocumentValue) and _is_lossless(value.value):
+            return value.value
         if not isinstance(value, str):
             return converted if _is_lossless(converted) else _PickledValue(converted)
         from meshflow.models.conversion import to_builtins
@@ -177,11 +200,32 @@ class Option:
 
     def _type_error(self, value: Any, expected: str) -> WorkflowArgumentError:
         value = without_secrets(value) if isinstance(value, str) else value  # Before it is cut.
+        if isinstance(value, str) and value.lower().endswith((".yaml", ".yml", ".json", ".toml")):
+            expected += f"; for the content of a file, write --params {self._name}=FILE"
         return WorkflowArgumentError(f"argument {self._name!r} is {value!r:.200}, which is not of type {expected}")
 
 
 class Parameters(list[Option]):
     """The options of a workflow, in the order of definition."""
+
+    def resolve(self, args: Mapping[str, Any], *, has_dags: bool = False, folder: str = "") -> Mapping[str, Any]:
+        """The arguments for the other methods: values of files (`read_params`) are checked, and overrides such as
+        `binning.min_contigs` are merged into the arguments of their parameters.
+
+        Args:
+            has_dags: whether the workflow has dags that are built by hand. If it declares no parameters, a file may
+                then have any key.
+            folder: relative paths in overrides are made absolute with this folder; empty: they stay relative.
+
+        Raises:
+            WorkflowArgumentError: a key is unknown, or a value cannot be converted.
+        """
+        for name, value in args.items():
+            if "." in name or isinstance(value, FileValue):
+                from meshflow.models.nested_arguments import resolve  # Few submissions need it.
+
+                return resolve(self, args, takes_any=has_dags and not self, folder=folder)
+        return args
 
     def check_missing(self, args: Mapping[str, Any]) -> list[str]:
         """The names of the required options that are not in `args`."""
@@ -234,20 +278,22 @@ class Parameters(list[Option]):
         known = [option.name for option in self]
         for name in args:
             if name not in known:
-                from difflib import get_close_matches  # Task processes do not need it.
-
-                close = [each for each in known if each.lower() == name.lower()]
-                close = close or get_close_matches(name, known, 1)
-                suggestion = f"did you mean {close[0]!r}? " if close else ""
-                has = f"it has {', '.join(known) or 'none'}"
-                raise WorkflowArgumentError(f"{what} has no parameter {name!r}; {suggestion}{has}")
+                raise WorkflowArgumentError(f"{what} has no parameter {name!r}; {suggestion(name, known)}")
 
 
-def _type_of(default: object) -> Any:
+def suggestion(name: str, known: list[str], owner: str = "it") -> str:
+    """The end of the message for an unknown name: a similar name, and all names."""
+    from difflib import get_close_matches  # Task processes do not need it.
+
+    close = [each for each in known if each.lower() == name.lower()] or get_close_matches(name, known, 1)
+    return (f"did you mean {close[0]!r}? " if close else "") + f"{owner} has {', '.join(known) or 'none'}"
+
+
+def type_of_default(default: object) -> Any:
     """The type of a default: `list[float]` for `[0.5]`, `list[int | float]` for `[1, 0.5]`."""
     if not isinstance(default, list | tuple | set | frozenset) or not default:
         return type(default)
-    items: Any = Union[tuple(dict.fromkeys(map(_type_of, default)))]  # noqa: UP007
+    items: Any = Union[tuple(dict.fromkeys(map(type_of_default, default)))]  # noqa: UP007
     return tuple[items, ...] if isinstance(default, tuple) else type(default)[items]  # type: ignore
 
 

@@ -134,7 +134,7 @@ class Workflow:
         lists += [value.parameters for value in dags.values() if isinstance(value, WorkflowFunction)]
         parameters = Parameters(option for options in lists for option in options)
         if validate_arguments:
-            require_arguments(path.stem, parameters, arguments or {})
+            require_arguments(path.stem, parameters, parameters.resolve(arguments or {}, has_dags=True))
         for dag in dags.values():
             if isinstance(dag, Dag):
                 dag.workflow_name = path.stem

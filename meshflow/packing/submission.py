@@ -151,6 +151,7 @@ def pack(
     """
     class_ids.reset()
     given = workflow.provided_arguments if arguments is None else arguments
+    given = workflow.parameters.resolve(given, has_dags=bool(workflow.dags))
     _check_arguments(workflow, given, deferred)
     script = workflow.script
     base_folder = (base_folder or current_folder()) if relative_path_arguments(workflow.parameters, given) else ""

@@ -8,6 +8,7 @@ from typing import IO
 
 import click
 
+from meshflow.cli.arguments import params_files, params_option
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_reader
 from meshflow.cli.completion import workflows_and_runs
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
@@ -33,6 +34,7 @@ _MAX_CHARS = 25
 @command("graph")
 @click.argument("reference", metavar="WORKFLOW|RUN", default=LAST, shell_complete=workflows_and_runs)
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
+@params_option
 @click.option(
     "-f",
     "--format",
@@ -68,7 +70,7 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
         with environments.drawing():
             submission = load_submission(config, reference, pairs, may_connect=False)
     except WorkflowNotFound as missing:
-        if pairs or not _RUN.fullmatch(reference):
+        if pairs or params_files() or not _RUN.fullmatch(reference):
             raise
         try:
             with open_reader(config) as client:

@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, parse_pairs, remake_option
+from meshflow.cli.arguments import keep_going_option, params_option, read_arguments, remake_option
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
@@ -15,6 +15,7 @@ from meshflow.views.references import LAST
 @command("retry")
 @click.argument("reference", metavar="[RUN]", default=LAST, shell_complete=runs)
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
+@params_option
 @click.option("--dry-run", is_flag=True, help="Only print which tasks would run again, and why.")
 @click.option("--same-code", is_flag=True, help="Use the code of the old run, and ignore all changes.")
 @click.option("--again", multiple=True, metavar="TASK", help="Run this task again in any case; may be repeated.")
@@ -44,7 +45,7 @@ def retry(
     if "=" in reference:
         reference, pairs = LAST, (reference, *pairs)
     with open_client() as client:
-        planned = client.run(reference).plan_retry(parse_pairs(pairs), **options)
+        planned = client.run(reference).plan_retry(read_arguments(pairs), **options)
         if dry_run and output == "json":
             print_json(planned.document())
             return

@@ -1,0 +1,113 @@
+"""Reads files with arguments of a workflow: YAML, JSON and TOML.
+
+The types of the parameters are not known yet, so each value keeps its spelling (`1.10` may be a version) and the name
+of its file. `models/nested_arguments.py` converts the values.
+"""
+
+import json
+from collections.abc import Callable, Iterable
+from os import PathLike
+from os.path import expanduser
+from pathlib import Path
+from typing import Any
+
+from meshflow.config.document import BadDocument, parse_yaml
+from meshflow.config.spelling import FileValue, Spelled
+from meshflow.config.texts import read_text
+
+
+def read_params(*files: str | PathLike[str], **named: str | PathLike[str]) -> dict[str, Any]:
+    """The arguments of a workflow in YAML, JSON or TOML files, as with `--params`. Later files override single values
+    of earlier files. The whole content of a file in `named` is the argument of that name.
+
+        client.submit(assembly, read_params("config.yaml") | {"binning.min_contigs": 4})
+
+    The values are only for a submission, which converts and checks them.
+
+    Raises:
+        UsageError: a file cannot be read, or contains no names with values.
+    """
+    return read_files([*(("", file) for file in files), *named.items()])
+
+
+def read_files(files: Iterable[tuple[str, str | PathLike[str]]]) -> dict[str, Any]:
+    """As `read_params`. Each file comes with the name of its parameter; empty: its keys are the parameters."""
+    arguments: dict[str, FileValue] = {}
+    for name, file in files:
+        path = Path(expanduser(file))
+        place = f"file {str(path)!r}"
+        try:
+            content = _parse(read_text(path), path.suffix.lower(), place)
+            _merge(arguments, _sections({name: content} if name else content, place))
+        except OSError as problem:
+            raise BadDocument(f"{place} with parameters cannot be read: {problem.strerror}") from None
+        except RecursionError:
+            raise BadDocument(f"{place} is nested too deeply") from None
+    return arguments
+
+
+def _parse(text: str, ending: str, place: str) -> Any:
+    if not text.strip():
+        return {}
+    if ending not in _PARSERS:
+        content = parse_yaml(text, place, "spelled")
+        return {} if content is None or (isinstance(content, Spelled) and content.value is None) else content
+    try:
+        return _PARSERS[ending](text)
+    except ValueError as problem:
+        raise BadDocument(f"{place} is not valid {ending[1:].upper()}: {problem}") from None
+
+
+def _parse_json(text: str) -> Any:
+    return json.loads(text, parse_float=_spelled_float, object_pairs_hook=_without_duplicates)
+
+
+def _parse_toml(text: str) -> Any:
+    import tomllib
+
+    return tomllib.loads(text, parse_float=_spelled_float)
+
+
+_PARSERS: dict[str, Callable[[str], Any]] = {".json": _parse_json, ".toml": _parse_toml}
+
+
+def _spelled_float(text: str) -> Spelled:
+    return Spelled(text, float(text))
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    mapping: dict[str, Any] = {}
+    for key, value in pairs:
+        if key in mapping:
+            raise ValueError(f"{key!r} is set twice")
+        mapping[key] = value
+    return mapping
+
+
+def _sections(content: object, place: str) -> dict[str, FileValue]:
+    """The top level of a file, where `a.b: 1` means `a: {b: 1}`, as in TOML."""
+    if not isinstance(content, dict):
+        found = "a list" if isinstance(content, list) else "a single value"
+        raise BadDocument(f"{place} contains {found}; expected names of parameters with values, such as `size: 4`")
+    sections: dict[str, FileValue] = {}
+    for key, value in content.items():
+        parts = str(key).split(".")
+        first, *inner = parts if all(parts) else [str(key)]
+        node = FileValue.of(value, place)
+        for part in reversed(inner):
+            node = FileValue({part: node}, place)
+        if _merge(sections, {first: node}):
+            raise BadDocument(f"{place}: {key!r} sets a value that is set already")
+    return sections
+
+
+def _merge(target: dict[Any, FileValue], later: dict[Any, FileValue]) -> bool:
+    """Merge mappings key by key, and replace all other values. Returns whether a value was replaced."""
+    has_replaced = False
+    for key, node in later.items():
+        if key in target and isinstance(target[key].content, dict) and isinstance(node.content, dict):
+            has_replaced |= _merge(target[key].content, node.content)
+        else:
+            has_replaced |= key in target
+            target[key] = node
+    return has_replaced
