@@ -19,7 +19,7 @@ class ObservedFunction:
         try:
             observer.record_values((arguments, keywords))
             observer.record_code(self, (self._function,), is_loaded=True)
-            result = completed(self._function(*arguments, **keywords))
+            result = completed(self._function(*arguments, **keywords), is_call=True)
             observer.record_versions((self._function, arguments, keywords))
         finally:
             record = observer.end()

@@ -149,7 +149,9 @@ class Replay:
         """On a node, their errors would be results."""
         calls = unpack_flat(task._calls)
         chosen = map(buffers.load, calls if self._call is None else [calls[self._call]])
-        results = [completed(task._function(*arguments, **(keywords or {}))) for arguments, keywords in chosen]
+        results = [
+            completed(task._function(*arguments, **(keywords or {})), is_call=True) for arguments, keywords in chosen
+        ]
         return results if self._call is None else results[0]
 
     def run(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> tuple[MultiTaskData, bytes]:

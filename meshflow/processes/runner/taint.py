@@ -26,6 +26,7 @@ from typing import Any
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
+from meshflow.models import coroutines
 from meshflow.pickling import pickler
 from meshflow.processes.runner.exit import is_installed
 from meshflow.sources import module_state
@@ -149,6 +150,7 @@ class Taint:
         return (
             (self._task_count % _FILES_EVERY == 0 and _are_many_open())
             or sys.argv != self._arguments
+            or coroutines.has_leftovers
             or not logging.root.handlers
             or (_thread._count() > 0 and any(map(_is_of_task, threading.enumerate())))
             or (bool(self._checks) and any(map(operator.call, self._checks)))

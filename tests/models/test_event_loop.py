@@ -1,0 +1,67 @@
+"""The event loop that the `async def` functions of a process share."""
+
+import asyncio
+import contextvars
+import threading
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+
+from meshflow.models.event_loop import SharedLoop
+
+
+@pytest.fixture
+def shared() -> Iterator[Any]:
+    yield (loop := SharedLoop())
+    loop._close()
+
+
+def test_loop_stays_but_context_and_threads_do_not(shared: Any) -> None:
+    variable = contextvars.ContextVar("variable", default=0)
+
+    async def work() -> tuple[Any, ...]:
+        variable.set(variable.get() + 1)
+        return asyncio.get_running_loop(), variable.get(), await asyncio.to_thread(threading.current_thread)
+
+    for _ in range(2):
+        loop, count, thread = shared.run(work(), is_call=False)
+        assert (loop, count, thread.is_alive(), shared.has_leftovers) == (shared.loop, 1, False, False)
+        asyncio.run(asyncio.sleep(0))
+
+
+@pytest.mark.parametrize("is_call", [False, True])
+def test_leftovers_are_cancelled_by_their_origin(shared: Any, is_call: bool) -> None:
+    def helper() -> Any:
+        return asyncio.create_task(asyncio.Event().wait())
+
+    async def work() -> list[Any]:
+        of_library = eval(compile("asyncio.create_task(asyncio.Event().wait())", pytest.__file__, "eval"))
+        return [asyncio.create_task(asyncio.Event().wait()), helper(), of_library]
+
+    assert [each.cancelled() for each in shared.run(work(), is_call=is_call)] == [True, not is_call, False]
+    assert shared.has_leftovers
+
+
+def test_interrupted_function_and_its_generator_clean_up(shared: Any) -> None:
+    cleaned = []
+
+    def interrupt() -> None:
+        raise SystemExit
+
+    async def rows() -> AsyncIterator[int]:
+        try:
+            yield 1
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+            cleaned.append(True)
+
+    async def work() -> None:
+        async for _ in rows():
+            asyncio.get_running_loop().call_soon(interrupt)
+            await asyncio.Event().wait()
+
+    with pytest.raises(SystemExit):
+        shared.run(work(), is_call=False)
+    assert cleaned
