@@ -78,11 +78,11 @@ class Executor(futures.Executor):
         connect: str | None = None,
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[Any] = (),
-        queue: str = "task",
-        priority: int = 0,
+        queue: str | None = None,
+        priority: int | None = None,
         timeout_s: Duration | None = None,
-        at_most_once: bool = False,
-        cache: bool = False,
+        at_most_once: bool | None = None,
+        cache: bool | None = None,
         **options: Any,
     ) -> None:
         """The executor uses the mesh of `client`, or of the node at `connect` (`host:port`), or the one that the
@@ -95,7 +95,7 @@ class Executor(futures.Executor):
         Each task process calls `initializer` with `initargs` once, before its first call for this executor. If both the
         initializer and a function come from a script or notebook, it is called once for each such function, because
         each has its own globals. `queue`, `priority`, `at_most_once`, `cache` and further `options`, such as `timeout`
-        and `retries`, are those of `Client.options`.
+        and `retries`, are those of `Client.options`. They win over the options of a `@task` function.
 
         `mp_context` exists for programs that were written for a `ProcessPoolExecutor`. It has no effect, because nodes
         start the processes.
@@ -112,8 +112,16 @@ class Executor(futures.Executor):
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
         if initializer is not None and not callable(initializer):
             raise TypeError(f"initializer must be a callable, not {initializer!r}")
-        options |= {"queue": queue, "priority": priority, "at_most_once": at_most_once, "cache": cache}
-        self._options = CallOptions().changed({**options, "timeout_s": timeout_s})
+        named = {
+            "queue": queue,
+            "priority": priority,
+            "at_most_once": at_most_once,
+            "cache": cache,
+            "timeout_s": timeout_s,
+        }
+        options |= {name: value for name, value in named.items() if value is not None}
+        self._options = CallOptions().changed(options)
+        queue = self._options.queue
         self._with_initializer = initializing(initializer, initargs)
         with ExitStack() as resources:
             is_local = False
@@ -161,8 +169,9 @@ class Executor(futures.Executor):
             BrokenExecutor: its initializer failed.
         """
         self._pool.check()
+        options, fn = self._options.for_function(fn)
         try:
-            future: futures.Future[T] = self._calls.submit(self._options, self._with_initializer(fn), args, kwargs)
+            future: futures.Future[T] = self._calls.submit(options, self._with_initializer(fn), args, kwargs)
         except PickleFailed as problem:
             future = futures.Future()
             future.set_exception(problem)
@@ -196,10 +205,11 @@ class Executor(futures.Executor):
         until = None if timeout_s is None else time.monotonic() + timeout_s
         self._pool.check()
         rows = zip(*iterables, strict=False)
+        options, fn = self._options.for_function(fn)
         function = self._with_initializer(fn)
 
         def submit(rows: Iterable[tuple[Any, ...]]) -> list[CallFuture[T]]:
-            want_all(submitted := self._calls.map(self._options, function, rows))
+            want_all(submitted := self._calls.map(options, function, rows))
             return submitted
 
         if buffersize is None:

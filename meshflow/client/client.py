@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from meshflow.session.calls.calls import Calls, CallScope, Options
     from meshflow.session.calls.future import CallFuture
     from meshflow.session.runs.part import Part
+    from meshflow.tasks.function_task import TaskFunction
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -191,7 +192,7 @@ class Client(Session):
         /,
         *iterables: Iterable[Any],
         name: str | None = None,
-        queue: str = "task",
+        queue: str | None = None,
         retries: int | None = None,
         calls_per_task: int | None = None,
         here: bool = False,
@@ -219,9 +220,8 @@ class Client(Session):
         from meshflow.session.runs.durable import pack_calls
 
         rows = zip(*iterables, strict=False)
-        keywords |= {"queue": queue, "calls_per_task": calls_per_task}
-        if retries is not None:
-            keywords["retries"] = retries
+        options = {"queue": queue, "calls_per_task": calls_per_task, "retries": retries}
+        keywords |= {option: value for option, value in options.items() if value is not None}
         return self.submit_packed(pack_calls(function, rows, name, **keywords), here=here, pool=pool)
 
     def keep(self, value: T) -> "KeptValue[T]":
@@ -298,6 +298,9 @@ class Client(Session):
     ) -> RunHandle: ...
 
     @overload
+    def submit(self, workflow: "TaskFunction[T]", /, *arguments: Any, **keywords: Any) -> "CallFuture[T]": ...
+
+    @overload
     def submit(self, workflow: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> "CallFuture[T]": ...
 
     @overload  # With a future or a kept value as one of the first two arguments. For mypy, the one above matches all.
@@ -328,7 +331,8 @@ class Client(Session):
         `priority` is added to that of each task, so a run with a larger number gets slots first.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
-        client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
+        client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used. A
+        `@task` function brings its options.
 
         Raises:
             PickleFailed: the function or an argument cannot be pickled.

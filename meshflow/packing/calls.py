@@ -14,8 +14,8 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from types import CoroutineType, TracebackType
+from functools import lru_cache, partial
+from types import CoroutineType, MethodType, TracebackType
 from typing import Any
 
 from meshflow.core.caller.call_batches import Repeats
@@ -37,7 +37,7 @@ from meshflow.protocol.outcomes import Cause, Note, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, notebook
-from meshflow.sources.program import ProgramContext, load_context
+from meshflow.sources.program import ProgramContext, load_context, make_trailer, read_trailer
 from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.error_analysis import classify_error, foreign_text, program_of
 from meshflow.system.memory_file import MemoryFile
@@ -45,6 +45,7 @@ from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS
 
 _MAX_CODE_BYTES = 256 * 1024
 _HOST = socket.gethostname()
+_FOLDER_MARK = b"mf:here."
 _ANY_BYTES = "latin-1"
 """An encoding that can decode any bytes."""
 _Error = list[bytes | str]
@@ -182,11 +183,34 @@ def call_in_folder(folder: str, function: Callable[..., object], /, *arguments: 
     Raises:
         UsageError: this host lacks the folder.
     """
+    _enter(folder)
+    return function(*arguments, **keywords)
+
+
+def folder_trailer(folder: str) -> bytes:
+    """Names the folder of `call_in_folder` for the imports of the function. It must be the first trailer, because
+    earlier versions read trailers from the end, and stop at an unknown one."""
+    return make_trailer(os.fsencode(folder), _FOLDER_MARK)
+
+
+def _enter(folder: str) -> None:
     try:
         os.chdir(folder)
     except OSError:
         raise UsageError(f"the call has here=True, but host {_HOST} has no folder {folder}") from None
-    return function(*arguments, **keywords)
+
+
+def unwrap_task(function: Any, where: For) -> tuple[Any, Mapping[str, Any]]:
+    """The plain function and the options of a `@task` function, also within a `partial` or a bound method. Any other
+    function is returned as it is, without options. Raises as `TaskFunction._for_calls`."""
+    kind = type(function)
+    if kind is partial:
+        inner, options = unwrap_task(function.func, where)
+        return function if inner is function.func else partial(inner, *function.args, **function.keywords), options
+    if kind is MethodType:
+        inner, options = unwrap_task(function.__func__, where)
+        return function if inner is function.__func__ else MethodType(inner, function.__self__), options
+    return function._for_calls(where) if hasattr(kind, "_for_calls") else (function, {})
 
 
 def accepts(function: Callable[..., object], keyword: str) -> bool:
@@ -282,7 +306,7 @@ class Callee:
     `Terminated`."""
 
     def __init__(self, code: bytes, folder: bytes = b"", data: Data | None = None) -> None:
-        """The function is called in `folder`. If `folder` is empty or does not exist, it is called in the current
+        """The function is loaded and called in `folder`; if that is empty or does not exist, in the current
         folder. `data` is the value of its `CodeData`."""
         self._pid = os.getpid()
         self._folder = folder
@@ -293,6 +317,12 @@ class Callee:
         random_streams.begin("")
         try:
             python_version.check_version_mark(code)
+            if required := read_trailer(code, _FOLDER_MARK):
+                self._folder = required
+                _enter(os.fsdecode(required))
+            elif folder:
+                with suppress(OSError):
+                    os.chdir(folder)
             self._program = load_context(code)
             self._settings = call_settings.settings_in(code)
             self._prepare_process()
@@ -424,7 +454,7 @@ def _call(
         arguments, keywords = data.load() if isinstance(data, ChainedArguments) else buffers.load(data)
         returned = function(*arguments, **keywords) if keywords else function(*arguments)
         if type(returned) is CoroutineType:  # This saves short calls a call.
-            returned = completed(returned)
+            returned = completed(returned, is_call=True)
         try:
             result = dump(returned, data, True)
         except ValueRefused as refused:

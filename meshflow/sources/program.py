@@ -55,6 +55,7 @@ _NAMED_TYPES = FunctionType | BuiltinFunctionType | MethodType | type
 """Types of objects that know the name of their module."""
 
 _MARK = b"mf:code."
+SETTINGS_MARK = b"mf:sets."
 _LENGTH_BYTES = 4
 
 
@@ -419,7 +420,7 @@ def make_trailer(content: bytes, mark: bytes) -> bytes:
 def read_trailer(code: bytes, mark: bytes) -> bytes:
     """The content of the last trailer with this mark; empty: there is none."""
     end = len(code)
-    while (found := code[end - len(mark) : end]) in (_MARK, mark):
+    while (found := code[end - len(mark) : end]) in (_MARK, SETTINGS_MARK, mark):
         end -= len(mark) + _LENGTH_BYTES
         start = end - int.from_bytes(code[end : end + _LENGTH_BYTES])
         if found == mark:

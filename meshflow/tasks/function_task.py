@@ -8,17 +8,18 @@ A task finds the value of a parent in its data, under the name of the parent. `m
 become a dag.
 """
 
+import copy
 import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from types import FunctionType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
+from types import FunctionType, MethodType
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, cast, overload
 
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import TaskVariables
-from meshflow.models.option_table import For, named_options, read_options
+from meshflow.models.option_table import OPTIONS, For, named_options, names_for, read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
@@ -156,13 +157,21 @@ class MappedTask(Mappable, DecoratedTask):
         return self._row, super().cache_inputs(data, store)
 
     def _column_names(self) -> list[str]:
-        return positional_names(self._function)
+        is_method = bool(self._arguments) and not isinstance(self._arguments[0], Cell)
+        return positional_names(self._function)[is_method:]
 
 
 def _name_of(function: Callable[..., object]) -> str:
     if isinstance(function, functools.partial):
         return _name_of(function.func)
     return getattr(function, "__name__", None) or type(function).__name__
+
+
+def _receiver_name(function: object) -> str:
+    """`self` or `cls` for the function of a method; otherwise empty. Classes may also just hold plain tasks."""
+    if not isinstance(function, FunctionType) or function.__qualname__.rpartition(".")[0][-1:] in ("", ">"):
+        return ""
+    return next((name for name in positional_names(function)[:1] if name in ("self", "cls")), "")
 
 
 def _has_generators(returned: Sequence[object] | None) -> bool:
@@ -174,6 +183,10 @@ class TaskFunction(Generic[T]):
 
     _step: "FunctionStep | None" = None
     """The step that it is if it has files."""
+    _descriptor: type | None = None
+    """`classmethod` or `staticmethod`, if `@task` stands above one of them."""
+    _is_bound = False
+    """Whether it is a method of an object or a class, which its tasks get as their first argument."""
 
     def __init__(self, function: Callable[..., T], name: str | None = None, **options: Unpack[ChangedOptions]) -> None:
         """`name` is the name of the tasks; None: the name of the function. The options are those of `Step`.
@@ -183,6 +196,8 @@ class TaskFunction(Generic[T]):
             UsageError: it cannot be called or has `yield`, or an option is out of its range.
         """
         named = named_options(For.STEPS, options)
+        if isinstance(wrapper := cast(object, function), classmethod | staticmethod):
+            self._descriptor, function = type(wrapper), wrapper.__func__
         if not callable(function) or isinstance(function, TaskFunction | BaseTask | WorkflowFunction):
             raise UsageError(f"@task is for functions, not for {function!r:.80}; options are keywords: @task(name=...)")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -203,7 +218,60 @@ class TaskFunction(Generic[T]):
     def options(self, *, name: str | None = None, **changes: Unpack[ChangedOptions]) -> "TaskFunction[T]":
         """The same function with other options: `fit.options(queue="gpu")(data)`."""
         options = self._options | named_options(For.STEPS, changes)
-        return TaskFunction(self.function, self.name if name is None else name, **options)
+        changed = TaskFunction(self.function, self.name if name is None else name, **options)
+        if self._is_bound:
+            changed._is_bound = True
+        elif self._descriptor is not None:
+            changed._descriptor = self._descriptor
+        return changed
+
+    def __get__(self, instance: object, owner: type | None = None) -> "TaskFunction[T]":
+        """A method is bound to its object, and a class method to its class."""
+        if self._descriptor is classmethod:
+            return self._bound_to(owner or type(instance))
+        is_method = instance is not None and self._descriptor is None and _receiver_name(self.function)
+        return self._bound_to(instance) if is_method else self
+
+    def _bound_to(self, receiver: object) -> "TaskFunction[T]":
+        bound = TaskFunction(MethodType(self.function, receiver), self.name, **self._options)
+        bound._is_bound = True
+        return bound
+
+    def _unbound(self) -> tuple[Callable[..., T], tuple[object, ...]]:
+        """The function for a task, and the arguments before those of the call."""
+        if not self._is_bound:
+            return self.function, ()
+        assert isinstance(self.function, MethodType)
+        return self.function.__func__, (self.function.__self__,)
+
+    def _current_step(self) -> "FunctionStep":
+        """The step for a call. The object of a method counts as it is now, like any argument."""
+        function, receiver = self._unbound()
+        step = self._step
+        if receiver:
+            copied = copy.deepcopy(wire_argument(receiver[0], lambda each: each, "self", self.name))
+            step = TaskFunction(MethodType(function, copied), self.name, **self._options)._step
+        assert step is not None
+        return step
+
+    def _for_calls(self, where: For) -> tuple[Callable[..., T], dict[str, Any]]:
+        """The function and the options for calls, or for durable calls.
+
+        Raises:
+            UsageError: the task has an option or a parameter that these calls cannot provide.
+        """
+        allowed = names_for(where)
+        lacking = [f"the parameter {name!r}" for name in injected_of(self.function)]
+        for name, value in self._options.items():
+            if name not in allowed and (value or None) != (OPTIONS[name].default or None):
+                lacking.append(f"the option {name!r}")
+        if lacking:
+            raise UsageError(
+                f"task {self.name!r} has {' and '.join(lacking)}, which {'' if where is For.CALLS else 'durable '}"
+                f"calls do not support; call the task in a @workflow, or submit {_name_of(self.function)}.function, "
+                "which has no options"
+            )
+        return self.function, {name: value for name, value in self._options.items() if name in allowed}
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> TableHandle[T]:
         """Create a task for this call, in the dag of the running workflow function. It also waits for the handles in
@@ -216,11 +284,11 @@ class TaskFunction(Generic[T]):
         """
         wiring = self._record_call()
         if self._step is not None:
-            return self._step(*arguments, **keywords)
+            return self._current_step()(*arguments, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
-        bound, parents = self._wire_call(wiring, name, arguments, keywords)
+        function, bound, parents = self._wire_call(wiring, name, arguments, keywords)
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        task = DecoratedTask(name, self.function, bound.args, bound.kwargs, ordered, **options)
+        task = DecoratedTask(name, function, bound.args, bound.kwargs, ordered, **options)
         task._share_limit(_name_of(self.function))
         return as_table(wiring.order(wiring.add(task, parents), after))
 
@@ -236,15 +304,17 @@ class TaskFunction(Generic[T]):
             PickleFailed: an argument cannot be pickled.
         """
         wiring = self._record_call()
+        if _receiver_name(self.function) == "cls":  # Since Python 3.13, `classmethod` binds only the plain call.
+            raise UsageError(f"{self.name}.map() does not know its class; write @task above @classmethod")
         if self._step is not None:
-            return self._step.map(*lists, **keywords)
+            return self._current_step().map(*lists, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         columns, splits = wire_lists(wiring, name, self.name, lists)
-        bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
+        function, bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        task = MappedTask(name, self.function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
+        task = MappedTask(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
         return as_table(wiring.order(wiring.add(task, parents), after))
 
@@ -269,20 +339,21 @@ class TaskFunction(Generic[T]):
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
                 f"@workflow, or call the function itself, which is {self.name}.function"
             )
-        if isinstance(self.function, FunctionType):
-            wiring.record_call(self.name, self.function)
+        if isinstance(function := self._unbound()[0] if self._is_bound else self.function, FunctionType):
+            wiring.record_call(self.name, function)
         return wiring
 
     def _wire_call(
         self, wiring: Wiring, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
-    ) -> tuple[inspect.BoundArguments, dict[str, None]]:
-        """A call with its handles replaced by placeholders, and the tasks to which the handles belong."""
-        bound = bind_call(self.name, self.function, signature_of(self.function), arguments, keywords)
+    ) -> tuple[Callable[..., T], inspect.BoundArguments, dict[str, None]]:
+        """The function, its arguments with placeholders for handles, and the tasks to which the handles belong."""
+        function, receiver = self._unbound() if self._is_bound else (self.function, ())
+        bound = bind_call(self.name, function, signature_of(function), receiver + arguments, keywords)
         parents: dict[str, None] = {}
         wire = wiring.handle_replacer(name, parents)
         for parameter, value in bound.arguments.items():
             bound.arguments[parameter] = wire_argument(value, wire, parameter, name)
-        return bound, parents
+        return function, bound, parents
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"

@@ -8,6 +8,8 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -31,6 +33,8 @@ from meshflow.packing.calls import (
     unpack_flat,
 )
 from meshflow.pickling.buffers import LARGE_BYTES
+from meshflow.pickling.long_lived_objects import Reduced
+from meshflow.session.calls.calls import CallOptions, PreparedFunction
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 
 
@@ -421,3 +425,14 @@ def test_halted_packet_starts_no_further_calls() -> None:
     assert len(callee.run([dump_arguments((1,))] * 3, 8, cells)) == 3
     callee.function = lambda: cells.__setitem__(HALT, 9)
     assert len(callee.run([dump_arguments(())] * 3, 9, cells)) == 1
+
+
+@pytest.mark.parametrize("is_here", [False, True])
+def test_function_is_loaded_in_folder_of_its_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_here: bool
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    code = PreparedFunction(CallOptions(here=is_here), partial(str, Reduced((os.getcwd, ())))).code
+    monkeypatch.chdir("/")
+    callee = Callee(code, b"" if is_here else bytes(tmp_path))
+    assert list(load_results(callee.run([dump_arguments(())]))) == [(True, str(tmp_path))]

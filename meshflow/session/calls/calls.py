@@ -21,6 +21,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from concurrent import futures
 from contextlib import nullcontext, suppress
 from functools import lru_cache, partial
+from types import BuiltinFunctionType, FunctionType
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 from weakref import WeakSet
 
@@ -38,6 +39,8 @@ from meshflow.packing.calls import (
     check_keywords,
     dump_arguments,
     dump_function,
+    folder_trailer,
+    unwrap_task,
     with_current_folder,
 )
 from meshflow.packing.environments import BoundFunction, Environments, Setting
@@ -71,6 +74,8 @@ _BATCH_COUNT = 1024
 """The number of calls that are submitted together, so that nodes can start the first calls while the last ones are
 pickled. An event loop does its other work in between."""
 
+_PLAIN_FUNCTIONS = (FunctionType, BuiltinFunctionType)
+
 
 class CallOptions(Struct):
     """The options of calls."""
@@ -100,6 +105,18 @@ class CallOptions(Struct):
     """For adapters that know which results will meet: the node on which the call runs best."""
     environment: str = ""
     """As in `NeedOptions`."""
+    explicit: tuple[str, ...] = ()
+    """The options that the program has set. They win over those of a `@task` function."""
+
+    def for_function(self, function: Callable[..., T]) -> "tuple[CallOptions, Callable[..., T]]":
+        """The options and the plain function for calls of a function that may have `@task`.
+
+        Raises:
+            UsageError: the task needs something that calls lack, or the options contradict each other.
+        """
+        function, own = unwrap_task(function, For.CALLS)
+        added = {name: value for name, value in own.items() if name not in self.explicit}
+        return self.changed(added) if added else self, function
 
     def changed(self, changes: Mapping[str, Any]) -> "CallOptions":
         """The same options with some other values.
@@ -108,7 +125,8 @@ class CallOptions(Struct):
             TypeError: there is no such option.
             UsageError: one is out of its range.
         """
-        inner = {name: changes[name] for name in ("resources", "home") if name in changes}  # They come with `asdict`.
+        # These come with `asdict`.
+        inner = {name: changes[name] for name in ("resources", "home", "explicit") if name in changes}
         options = replace(self, **inner)
         named = named_options(For.CALLS, {name: value for name, value in changes.items() if name not in inner})
         given = {"retries": self.retries, "at_most_once": self.at_most_once, **options._resources(), **named}
@@ -120,7 +138,8 @@ class CallOptions(Struct):
         split_needs("the call", options.timeout, needs)
         if isinstance(needs.get("needs"), Mapping):  # Options are keys.
             needs["needs"] = tuple(needs["needs"].items())
-        return replace(options, resources=tuple(needs.items()), environment=environment)
+        explicit = inner.get("explicit", tuple(sorted({*self.explicit, *named})))
+        return replace(options, resources=tuple(needs.items()), environment=environment, explicit=explicit)
 
     def needs(self, name: str) -> tuple[str, RowNeeds | None]:
         """What each call of the function with this name needs, and what depends on its arguments, if anything does."""
@@ -179,13 +198,12 @@ class PreparedFunction:
             each = partial(call_in_folder, current_folder(), each) if options.here else each
             return BoundFunction(environment, each) if environment else each
 
-        digest, self.code, self._data = dump_function(bound(function), thread.trailer + trailer, own_generators)
+        trailer = (folder_trailer(current_folder()) if options.here else b"") + thread.trailer + trailer
+        digest, self.code, self._data = dump_function(bound(function), trailer, own_generators)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.
 
-            digest, self.code, self._data = dump_function(
-                bound(ObservedFunction(function)), thread.trailer + trailer, []
-            )
+            digest, self.code, self._data = dump_function(bound(ObservedFunction(function)), trailer, [])
         self._streams = thread.generators(own_generators, module_streams)
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
@@ -352,6 +370,8 @@ class Calls:
             PickleFailed: the function or an argument cannot be pickled.
             NoMesh: no node answers.
         """
+        if type(function) not in _PLAIN_FUNCTIONS:  # This saves short calls some time.
+            options, function = options.for_function(function)
         prepared = self._prepare(options, function)
         try:
             call = prepared.call(arguments, keywords)
@@ -389,6 +409,7 @@ class Calls:
         """Submit a call for each row, and append its future to `submitted`. This yields None after each batch, and a
         pending trailer when it needs one. Raises as `submit`, and all exceptions of `rows`; then, and if it is closed
         early, the calls are cancelled."""
+        options, function = options.for_function(function)
         check_keywords(function, keywords, For.CALLS)
         prepared = self._prepare(options, function)
         if (pending := prepared.pending_trailer) is not None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.labels import label_of
 from meshflow.models.option_table import FORMER_NAMES, For, named_options, names_for
 from meshflow.models.task_data import value_of
-from meshflow.packing.calls import accepts, check_keywords, load_results, unpack_flat
+from meshflow.packing.calls import accepts, check_keywords, load_results, unpack_flat, unwrap_task
 from meshflow.packing.datasets import load_data
 from meshflow.packing.submission import Submission, pack_dag
 from meshflow.passwords import hide_passwords
@@ -18,6 +18,7 @@ from meshflow.protocol.row_inputs import pack_inputs, unpack_inputs
 from meshflow.protocol.structs import replace
 from meshflow.session.runs.results import Ask, Fetch, failure_of, result_readers
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
+from meshflow.tasks.function_task import TaskFunction
 from meshflow.tasks.mapping import columns_of
 from meshflow.tasks.signatures import positional_names
 from meshflow.views.references import NotFound
@@ -34,21 +35,24 @@ def pack_calls(
     function: Callable[..., object], rows: Iterable[tuple[Any, ...]], name: str | None = None, /, **keywords: Any
 ) -> Submission:
     """The workflow that calls the function with each row of arguments. The `keywords` are options; the function gets
-    the others, also `rate`, `concurrency` and the former name of an option if it takes them.
+    the others, also `rate`, `concurrency` and the former name of an option if it takes them. They win over the
+    options of a `@task` function.
 
     Raises:
         PickleFailed: the function or an argument cannot be pickled.
         UsageError: an option is out of its range.
     """
+    task_name = function.name if isinstance(function, TaskFunction) else None
+    function, task_options = unwrap_task(function, For.DURABLE_CALLS)
     taken = [word for word in (*FORMER_NAMES, "rate", "concurrency") if word in keywords and accepts(function, word)]
     names = [word for word in (*names_for(For.DURABLE_CALLS), *FORMER_NAMES) if word not in taken]
     options = named_options(For.DURABLE_CALLS, {word: keywords.pop(word) for word in names if word in keywords})
     check_keywords(function, keywords, For.DURABLE_CALLS)
     _warn_of_taken(function, {"name": name, **options})
     rows = list(rows)
-    dag = calls_dag(function, rows, keywords=keywords, **options)
+    dag = calls_dag(function, rows, keywords=keywords, **{**task_options, **options})
     function_name: str = getattr(function, "__name__", type(function).__name__)
-    packed = pack_dag(name or function_name, dag, function=function)
+    packed = pack_dag(name or task_name or function_name, dag, function=function)
     definition = packed.dags[DAG_NAME]
     spec = replace(definition.spec, call_inputs=pack_inputs(columns_of(positional_names(function), rows)))
     return dataclasses.replace(packed, dags={DAG_NAME: replace(definition, spec=spec)})

@@ -14,8 +14,6 @@ from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.sources import program
 from meshflow.sources.state import settings
 
-_MARK = b"mf:sets."
-
 _last: tuple[settings.PickledSettings, bytes] = {}, b""
 
 
@@ -29,7 +27,7 @@ class CallerState:
         sent, self._generators = settings.for_calls(is_launched=program.is_launched())
         last = _last
         if sent is not last[0]:
-            last = _last = sent, program.make_trailer(pickler.dump_simple(sent), _MARK) if sent else b""
+            last = _last = sent, program.make_trailer(pickler.dump_simple(sent), program.SETTINGS_MARK) if sent else b""
         self.trailer = last[1]
         """The bytes that follow the pickle of a function."""
 
@@ -122,7 +120,7 @@ def current() -> CallerState:
 
 def settings_in(code: bytes) -> settings.PickledSettings:
     """The settings that come with a pickled function."""
-    found = program.read_trailer(code, _MARK)
+    found = program.read_trailer(code, program.SETTINGS_MARK)
     return pickler.loads(found) if found else {}
 
 
