@@ -41,10 +41,14 @@ def _warn_of_mistakes(workflow: "Workflow") -> None:
     """Warn of a script without a workflow, and of arguments that a workflow does not declare, because they may be
     typing mistakes. Functions accept only their own arguments. Dags that are built by hand find all arguments in their
     document."""
+    from meshflow.models.workflow import resolve_arguments
+
     if not workflow.dag_names:
         hint(f"note: {workflow.name!r} defines no workflow, so its run does nothing; is `@workflow` missing?")
     declared = [option.name for option in workflow.parameters]
-    for name in workflow.parameters.resolve(workflow.provided_arguments, has_dags=True) if workflow.dags else ():
+    for name in (
+        resolve_arguments(workflow.parameters, workflow.provided_arguments, has_dags=True) if workflow.dags else ()
+    ):
         if name not in declared:
             close = difflib.get_close_matches(name, declared, 1)
             suggestion = f"; did you mean {close[0]!r}?" if close else ""

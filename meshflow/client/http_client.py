@@ -20,6 +20,7 @@ from typing import Any
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from meshflow.config.durations import Duration, wait_s
+from meshflow.config.spelling import FileValue
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
@@ -81,6 +82,10 @@ class PageConnection:
 
         Raises: as `PageClient.submit`.
         """
+        if content and any(isinstance(each, FileValue) for each in (content.get("arguments") or {}).values()):
+            raise UsageError(
+                "JSON would lose the spelling of values from read_params; load the file, and send its values"
+            )
         if _has_bytes(content):
             raise UsageError("JSON has no bytes, so they cannot be an argument here; send a text")
         with self._open(path, content, "application/json") as answer:

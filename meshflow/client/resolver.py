@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import YamlFile, path_of, read_document
 from meshflow.errors import UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
-from meshflow.models.workflow import Workflow
+from meshflow.models.workflow import Workflow, resolve_arguments
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import environments
 from meshflow.packing.relative_paths import rebase_for_retry, relative_path_arguments, working_in
@@ -270,7 +270,7 @@ def pack_file(
     flow, folder = load_flow(source, config), ""
     if base_folder:
         arguments, folder = rebase_for_retry(flow.parameters, arguments or {}, new, base_folder)
-    arguments = flow.parameters.resolve(arguments or {})
+    arguments = resolve_arguments(flow.parameters, arguments or {})
     with working_in(folder):
         submission = flow.pack(arguments)
     folder = (folder or current_folder()) if relative_path_arguments(flow.parameters, arguments or {}) else ""

@@ -28,7 +28,7 @@ from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.models.datastore import decode
 from meshflow.models.task import BaseTask
-from meshflow.models.workflow import Workflow
+from meshflow.models.workflow import Workflow, resolve_arguments
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import submission as submissions
 from meshflow.packing.bundles import Bundle
@@ -320,7 +320,9 @@ class _Reloader:
             if submitted.function not in workflow.dag_names:
                 raise _CannotReload(f"{submitted.path} has no workflow {submitted.function!r} any more")
             workflow.narrow(submitted.function)
-        new = [name for name in workflow.parameters.resolve(given, has_dags=True) if name not in submitted.given]
+        new = [
+            name for name in resolve_arguments(workflow.parameters, given, has_dags=True) if name not in submitted.given
+        ]
         workflow.parameters.check_known(new, f"workflow {workflow.name!r}")
         return self._repack(workflow, given, changes, submitted.folder, self._program_code())
 

@@ -17,7 +17,7 @@ from meshflow.flows.registry import Registration, find_registration, load_regist
 from meshflow.flows.running import FlowRunConfig, await_success, run_arguments
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.parameters import Parameters
-from meshflow.models.workflow import Workflow
+from meshflow.models.workflow import Workflow, resolve_arguments
 from meshflow.packing.submission import Submission
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session, given_config
@@ -144,7 +144,7 @@ class Flow:
         """
         run_options, given = run_arguments(parameters, run_config)
         shipped = self.ship(config)
-        given = dict(shipped.parameters.resolve(given))
+        given = dict(resolve_arguments(shipped.parameters, given))
         known = [option.name for option in shipped.parameters]
         for name in given:
             if name not in known:

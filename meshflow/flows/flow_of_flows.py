@@ -29,7 +29,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Parameters
 from meshflow.models.task import BaseTask
-from meshflow.models.workflow import require_arguments
+from meshflow.models.workflow import require_arguments, resolve_arguments
 from meshflow.packing.relative_paths import relative_path_arguments
 from meshflow.packing.submission import Submission, pack_dag
 from meshflow.session.runs.handle import RunHandle
@@ -177,7 +177,7 @@ class FlowOfFlows:
         """
         run_options, given = run_arguments(parameters, run_config)
         options = self.parameters
-        given = dict(options.resolve(given))
+        given = dict(resolve_arguments(options, given))
         self._check_known(given, options)
         require_arguments(self.name, options, given)
         native = {name: encode(value, name) for name, value in options.document(given).items()}

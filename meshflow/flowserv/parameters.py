@@ -50,7 +50,7 @@ NOT_GIVEN = ""
 class TemplateOption(Option):
     """A parameter with its own rules for the conversion of values."""
 
-    keeps_spelling = True
+    _keeps_spelling = True
 
     def __init__(self, name: str, default: Any, help: str | None, type: Any, rule: Convert) -> None:
         super().__init__(name, default, help, type)

@@ -52,7 +52,7 @@ class _Place(NamedTuple):
 
 
 def resolve(parameters: Parameters, arguments: Mapping[str, Any], *, takes_any: bool, folder: str) -> dict[str, Any]:
-    """See `Parameters.resolve`."""
+    """See `workflow.resolve_arguments`."""
     options = {option.name: option for option in parameters}
     given = dict(pair for name, value in arguments.items() for pair in _flattened(name, value, options))
     for name, value in given.items():
@@ -97,11 +97,11 @@ def _argument(option: Option, given: Mapping[str, Any], overrides: _Overrides, f
     elif not overrides and _is_null(source) and option.default is None and not option.is_required:
         return None
     kind = option.type
-    if not option.is_annotated and kind not in (str, int, float, bool):  # Lightflow converts to no other type.
+    if not option._is_annotated and kind not in (str, int, float, bool):  # Lightflow converts to no other type.
         kind = str if _is_subclass(kind, PathLike) else Any
-    default = None if option.keeps_spelling else option.default
-    value = _build(source, overrides, kind, default, _Place(option.name, folder, option.keeps_spelling))
-    if not option.is_annotated:
+    default = None if option._keeps_spelling else option.default
+    value = _build(source, overrides, kind, default, _Place(option.name, folder, option._keeps_spelling))
+    if not option._is_annotated:
         try:
             option.convert(value)
         except WorkflowArgumentError as problem:

@@ -9,7 +9,6 @@ from copy import copy
 from datetime import datetime
 from typing import Any, Self, Union
 
-from meshflow.config.spelling import FileValue
 from meshflow.config.yes_no import parse_bool
 from meshflow.errors import WorkflowArgumentError
 from meshflow.labels import without_secrets
@@ -54,7 +53,7 @@ class Option:
     _is_annotated = False
     """Whether `type` is the annotation of a function, which may be any type."""
     _may_be_none = False
-    keeps_spelling = False
+    _keeps_spelling = False
     """Whether `convert` takes the values of files as `Spelled`."""
 
     def __init__(self, name: str, default: Any = None, help: str | None = None, type: Any = str) -> None:
@@ -99,11 +98,6 @@ class Option:
         option = copy(self)
         option._name = name
         return option
-
-    @property
-    def is_annotated(self) -> bool:
-        """Whether this is the parameter of a function."""
-        return self._is_annotated
 
     @property
     def is_required(self) -> bool:
@@ -207,25 +201,6 @@ class Option:
 
 class Parameters(list[Option]):
     """The options of a workflow, in the order of definition."""
-
-    def resolve(self, args: Mapping[str, Any], *, has_dags: bool = False, folder: str = "") -> Mapping[str, Any]:
-        """The arguments for the other methods: values of files (`read_params`) are checked, and overrides such as
-        `binning.min_contigs` are merged into the arguments of their parameters.
-
-        Args:
-            has_dags: whether the workflow has dags that are built by hand. If it declares no parameters, a file may
-                then have any key.
-            folder: relative paths in overrides are made absolute with this folder; empty: they stay relative.
-
-        Raises:
-            WorkflowArgumentError: a key is unknown, or a value cannot be converted.
-        """
-        for name, value in args.items():
-            if "." in name or isinstance(value, FileValue):
-                from meshflow.models.nested_arguments import resolve  # Few submissions need it.
-
-                return resolve(self, args, takes_any=has_dags and not self, folder=folder)
-        return args
 
     def check_missing(self, args: Mapping[str, Any]) -> list[str]:
         """The names of the required options that are not in `args`."""

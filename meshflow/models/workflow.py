@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
+from meshflow.config.spelling import FileValue
 from meshflow.errors import (
     InvalidGraph,
     MeshflowError,
@@ -134,7 +135,7 @@ class Workflow:
         lists += [value.parameters for value in dags.values() if isinstance(value, WorkflowFunction)]
         parameters = Parameters(option for options in lists for option in options)
         if validate_arguments:
-            require_arguments(path.stem, parameters, parameters.resolve(arguments or {}, has_dags=True))
+            require_arguments(path.stem, parameters, resolve_arguments(parameters, arguments or {}, has_dags=True))
         for dag in dags.values():
             if isinstance(dag, Dag):
                 dag.workflow_name = path.stem
@@ -268,6 +269,28 @@ class Workflow:
     def provided_arguments(self) -> dict[str, Any]:
         """The arguments as they were given, unconverted."""
         return self._provided_arguments
+
+
+def resolve_arguments(
+    parameters: Parameters, arguments: Mapping[str, Any], *, has_dags: bool = False, folder: str = ""
+) -> Mapping[str, Any]:
+    """The arguments for `parameters`: values of files (`read_params`) are checked, and overrides such as
+    `binning.min_contigs` are merged into the arguments of their parameters.
+
+    Args:
+        has_dags: whether the workflow has dags that are built by hand. If it declares no parameters, a file may
+            then have any key.
+        folder: relative paths in overrides are made absolute with this folder; empty: they stay relative.
+
+    Raises:
+        WorkflowArgumentError: a key is unknown, or a value cannot be converted.
+    """
+    for name, value in arguments.items():
+        if "." in name or isinstance(value, FileValue):
+            from meshflow.models.nested_arguments import resolve  # Few submissions need it.
+
+            return resolve(parameters, arguments, takes_any=has_dags and not parameters, folder=folder)
+    return arguments
 
 
 def require_arguments(workflow_name: str, parameters: Parameters, arguments: Mapping[str, Any]) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Union, get_args, get_origin
 
 from meshflow.models.named_fields import has_fields
 from meshflow.models.parameters import DocumentValue, Parameters
+from meshflow.models.workflow import resolve_arguments
 from meshflow.sources.script import current_folder
 
 _SIMPLE = frozenset((str, bytes, int, float, bool, NoneType))
@@ -44,14 +45,16 @@ def rebase_for_retry(
 
     Raises: as `relative_path_arguments`.
     """
-    cwd, annotated = current_folder(), {option.name for option in parameters if option.is_annotated}
+    cwd, annotated = current_folder(), {option.name for option in parameters if option._is_annotated}
     old = {
         name: DocumentValue(value) if name in annotated and type(value) in (list, dict) else value
         for name, value in arguments.items()
         if name not in new
     }
     overridden = {name.partition(".")[0] for name in new} - {*new}  # Their other values were typed in `folder`.
-    arguments = parameters.resolve({**arguments, **old}, has_dags=True, folder="" if folder in ("", cwd) else cwd)
+    arguments = resolve_arguments(
+        parameters, {**arguments, **old}, has_dags=True, folder="" if folder in ("", cwd) else cwd
+    )
     new = {name for name, value in arguments.items() if value is not old.get(name)} - overridden
     found = relative_path_arguments(parameters, arguments)
     if folder in ("", cwd) or all(name in new for name in found):

@@ -27,7 +27,7 @@ from meshflow.interpreter.python_version import PYTHON
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode_argument, is_field_name
 from meshflow.models.task_series import find_series
-from meshflow.models.workflow import Workflow, require_arguments
+from meshflow.models.workflow import Workflow, require_arguments, resolve_arguments
 from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
 from meshflow.packing.environments import Environments, Setting
@@ -151,7 +151,7 @@ def pack(
     """
     class_ids.reset()
     given = workflow.provided_arguments if arguments is None else arguments
-    given = workflow.parameters.resolve(given, has_dags=bool(workflow.dags))
+    given = resolve_arguments(workflow.parameters, given, has_dags=bool(workflow.dags))
     _check_arguments(workflow, given, deferred)
     script = workflow.script
     base_folder = (base_folder or current_folder()) if relative_path_arguments(workflow.parameters, given) else ""

@@ -11,6 +11,7 @@ from meshflow import read_params
 from meshflow.errors import UsageError, WorkflowArgumentError
 from meshflow.flowserv.parameters import read_parameters
 from meshflow.models.parameters import Option, Parameters
+from meshflow.models.workflow import resolve_arguments
 from meshflow.packing.relative_paths import rebase_for_retry
 
 
@@ -42,7 +43,7 @@ def one(kind: Any, default: Any = None) -> Parameters:
 
 
 def value_of(parameters: Parameters, given: dict[str, Any]) -> Any:
-    return parameters.consolidate(parameters.resolve(given))["b"]
+    return parameters.consolidate(resolve_arguments(parameters, given))["b"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -57,7 +58,7 @@ def value_of(parameters: Parameters, given: dict[str, Any]) -> Any:
 def test_formats_give_same_value_and_readable_record(name: str, text: str, encoding: str) -> None:
     given, parameters = saved(text, name, encoding), one(Binning)
     assert value_of(parameters, given) == Binning(10, "1.10")
-    assert parameters.document(parameters.resolve(given))["b"]["version"] == "1.10"
+    assert parameters.document(resolve_arguments(parameters, given))["b"]["version"] == "1.10"
     assert saved("\n", name) == {}
 
 
@@ -74,7 +75,7 @@ def test_formats_give_same_value_and_readable_record(name: str, text: str, encod
 def test_type_decides_meaning_also_for_retry(kind: Any, text: str, expected: Any) -> None:
     given, parameters = saved(f"b: {text}"), one(kind)
     assert value_of(parameters, given) == expected
-    assert value_of(parameters, parameters.document(parameters.resolve(given))) == expected
+    assert value_of(parameters, parameters.document(resolve_arguments(parameters, given))) == expected
 
 
 @pytest.mark.parametrize(
@@ -130,7 +131,10 @@ def test_pydantic_model_is_checked() -> None:
 def test_sections_hold_parameters_of_lightflow_and_of_flows() -> None:
     parameters = Parameters([Option("sample.name"), Option("sample.size", type=int), Option("fit-order", type=int)])
     given = saved("sample: {name: no, size: 1}\nfit: {order: 2}") | {"sample.size": "3"}
-    assert parameters.document(parameters.resolve(given)) == {"sample": {"name": "no", "size": 3}, "fit-order": 2}
+    assert parameters.document(resolve_arguments(parameters, given)) == {
+        "sample": {"name": "no", "size": 3},
+        "fit-order": 2,
+    }
 
 
 def test_template_gets_spelling() -> None:
