@@ -176,9 +176,20 @@ def open_reader(config: "Config | None" = None) -> "Client":
     from meshflow.client.client import Client
 
     client = Client(config or load_config(), offline=True)
-    if client.mesh.is_offline:
+    if client.mesh.is_offline and _expects_nodes(client):
         hint("note: no node is up, so open runs stand still; this is what the store of this host has")
     return client
+
+
+def _expects_nodes(client: "Client") -> bool:
+    """Whether a submitted run is open, or is the newest. A user of `meshflow run` alone misses no node."""
+    records = [*client.runs(limit=1), *client.runs(is_open=True)]
+    return not records or not all(each.foreground for each in records)
+
+
+def has_connect_option() -> bool:
+    """Whether `--connect` is on the command line."""
+    return "connect" in _options()
 
 
 def named_runs(client: "Client", reference: str) -> list["RunRecord"]:

@@ -39,12 +39,11 @@ def follow_run(
     out: IO[str] | None = None,
     err: IO[str] | None = None,
     check: "Callable[[RunView], None] | None" = None,
-    on_end: "Callable[[RunView], bool] | None" = None,
+    on_end: "Callable[[RunView], None] | None" = None,
 ) -> State:
     """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
     progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
-    time limit. `check` is called again and again until the end, and `on_end` before the last line is printed; it
-    returns whether it has printed a value.
+    time limit. `check` is called again and again until the end, and `on_end` before the last line is printed.
 
     Raises:
         WaitTimeout: the time is over; the run continues.
@@ -74,15 +73,15 @@ def follow_run(
         if display is not None:
             display.clear()
     run.record_end(subscription.view)
-    ended_at, has_values = time.monotonic(), False
+    ended_at = time.monotonic()
     try:
         if on_end is not None:
-            has_values = on_end(subscription.view)
+            on_end(subscription.view)
     finally:
         if display is None:
             print_json(run_document(run.record), is_stream=True)
         else:
-            display.finish(ended_at, has_values=has_values)
+            display.finish(ended_at)
     return subscription.view.state
 
 

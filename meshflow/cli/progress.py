@@ -42,8 +42,6 @@ _CHECK_S = 10.0
 
 _MAX_NAMED = 3
 
-_MAX_LINES_AFTER_ERROR = 12
-"""If more have followed the traceback for which a run has failed, it is printed again at the end."""
 
 _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
@@ -100,9 +98,8 @@ class Progress:
         self._held: dict[tuple[str, str], tuple[JobEvent, float]] = {}
         """The starts that are held back, with their times."""
         self._hold_s = _CHECK_S
-        self._line_count = 0
-        self._traced: dict[str, int] = {}
-        """`{traceback: the number of lines before its end}`."""
+        self._traced: set[str] = set()
+        """The tracebacks that were printed."""
 
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
@@ -120,7 +117,6 @@ class Progress:
             self._release((update.dag, update.task))
             self.clear()
             self._flush()
-            self._line_count += 1
             echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
         elif update.type == JobType.Task and update.word in _PRINTED_EVENTS:
             self._show_task(update, now)
@@ -148,11 +144,13 @@ class Progress:
         if event.word != "noted":
             self._release(key)
         self._add(f"{self._task(event)} {self._outcome(event)}{count}", now)
-        if traceback := event_outcome(event).details:
+        self._show_traceback(event_outcome(event).details)
+
+    def _show_traceback(self, traceback: str) -> None:
+        if traceback and traceback not in self._traced:
             self._flush()
             echo(traceback, file=self._err)
-            self._line_count += traceback.count("\n") + 1
-            self._traced[traceback] = self._line_count
+            self._traced.add(traceback)
 
     def _release(self, key: tuple[str, str]) -> None:
         """Print the start of this task, if it is held back."""
@@ -219,16 +217,13 @@ class Progress:
         self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self._print(self._problem or "the mesh answers again", now)
 
-    def finish(self, now: float, *, has_values: bool = False) -> None:
-        """Print how the run ended, so that its error comes last. `has_values`: results were printed just now."""
+    def finish(self, now: float) -> None:
+        """Print how the run ended."""
         self.clear()
         view = self._view
         for sentence in notes.sentences(view.task_notes):
             echo(f"note: {sentence}", file=self._err)
-        traceback = view.outcome.details
-        lines_after = self._line_count - self._traced.get(traceback, 0)
-        if traceback and (has_values or lines_after > _MAX_LINES_AFTER_ERROR):
-            echo(traceback, file=self._err)
+        self._show_traceback(view.outcome.details)
         reason = f": {view.outcome.summary}" if view.reason else ""
         work = work_of(view)
         counts, worked = view.counts, work.ran + work.kept
@@ -293,7 +288,6 @@ class Progress:
     def _add(self, text: str, now: float) -> None:
         self.clear()
         self._printed_at = max(self._printed_at, now)
-        self._line_count += 1
         line = f"{now - self._started_at:8.3f} s  {text}"
         if self._is_terminal or not line.isprintable():
             self._flush()

@@ -1,4 +1,4 @@
-"""The result of `meshflow run`, whose store is removed at the end of the command.
+"""The result of `meshflow run`.
 
 Invariant: a result is printed whole, or it is written to a file. A cached step that makes only files is shown by these,
 because its rows can be had again without work.
@@ -37,24 +37,22 @@ _MAX_PRINTED_BYTES = 16 * 1024 * 1024
 _MAX_NAMED_FILES = 20
 
 
-def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> bool:
+def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
     """Print the result of an ended run, or write it to `path`. The results of several tasks are a dictionary. What a
-    run has made that did not complete is never written to `path`, where it would pass for the whole. Returns
-    whether there was a value.
+    run has made that did not complete is never written to `path`, where it would pass for the whole.
 
     Raises:
         MeshflowError: the run has completed, and its result cannot be written to `path`.
     """
     try:
-        return _report_result(run, view, path, output)
+        _report_result(run, view, path, output)
     except MeshflowError as problem:
         if path is not None and view.state is State.COMPLETED:
             raise
         hint(f"warning: {problem}")
-        return False
 
 
-def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> bool:
+def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
     missing: list[str] = []
     made: list[FileRef] = []
     is_printed = output == "text" and path is None
@@ -88,7 +86,6 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         shown = _with_rows(nonempty, view) if output == "text" and not is_single else value
         if size_bytes(user_data(value)) > _MAX_PRINTED_BYTES or not _print(run, shown, output):
             _save_to_file(run, user_data(value))
-    return bool(nonempty)
 
 
 def _with_rows(results: Mapping[str, Any], view: "RunView") -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 Its runtime folder, key, store and output are in a temporary folder. Its nodes hold the other end of a pipe from this
 process, so they end when this process ends for any reason. When the last of these processes has ended, the folder is
-removed.
+removed. After `keep_history`, the runs are in the store of the user's mesh instead.
 
 Starting a node takes as long as importing a workflow. So a node can be started before the import, and get its options
 later.
@@ -22,7 +22,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshflow.errors import UsageError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.process_tree import kill_trees
 from meshflow.system.reaper import close_in_forks, run_at_exit
@@ -30,6 +30,7 @@ from meshflow.system.reaper import close_in_forks, run_at_exit
 if TYPE_CHECKING:
     from meshflow.config.config import Config
     from meshflow.session.connection.mesh import Mesh
+    from meshflow.session.history.place import Place
 
 _READY_S = 20.0
 """The maximum time, in seconds, for the start of a node. Normally a start takes half a second; on a busy machine it
@@ -86,9 +87,15 @@ class PrivateMesh:
     """Starts nodes on entry, and ends them on exit. Without plans, it starts one node, which waits for `start`."""
 
     def __init__(
-        self, config: "Config | None" = None, plans: Sequence[NodePlan] = (), libraries: Sequence[str] = ()
+        self,
+        config: "Config | None" = None,
+        plans: Sequence[NodePlan] = (),
+        libraries: Sequence[str] = (),
+        *,
+        cwd: str | None = None,
     ) -> None:
-        """See `start` for the arguments."""
+        """`cwd` is the folder of the tasks; None: the current one. See `start` for the other arguments."""
+        self._cwd = cwd
         self._arguments = config, plans, libraries
         self._plans: dict[str, NodePlan] = {}
         self._is_single = True
@@ -103,6 +110,10 @@ class PrivateMesh:
         self._removal = ExitStack()
         self._folder_lock = -1
         """A descriptor that keeps the folder: while a process has it open, nobody removes the folder."""
+        self._place: Place | None = None
+        self._may_have_runs = False
+        self.not_kept = ""
+        """Why the runs are not kept, although `keep_history` was called. Final after `connect`."""
 
     def __enter__(self) -> "PrivateMesh":
         self._folder = Path(tempfile.mkdtemp(prefix="meshflow-"))
@@ -115,7 +126,7 @@ class PrivateMesh:
                 self._prestarted = self._launch()
             else:
                 self.start(config, plans, libraries)
-                self._await_ready()
+                self.await_ready()
         except BaseException:
             self.close()
             raise
@@ -123,6 +134,19 @@ class PrivateMesh:
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+    def keep_history(self, config: "Config") -> None:
+        """Let the single node that starts next keep its runs and its cache in the store of the user's mesh."""
+        from meshflow.session.history.place import find_place
+
+        try:
+            place = find_place(config)
+            lock = place.command_locks.hold_as_command()
+        except (MeshflowError, OSError) as problem:
+            self.not_kept = str(problem)
+            return
+        close_in_forks(self._removal.enter_context(lock))
+        self._place = place
 
     def start(self, config: "Config", plans: Sequence[NodePlan], libraries: Sequence[str] = ()) -> None:
         """Start nodes; `connect` waits until they are ready. `config` contains the library folders for them, and
@@ -163,7 +187,7 @@ class PrivateMesh:
         """Start a node whose process was killed, under the same name."""
         self._reap(self._nodes.pop(name))
         self._start(self._plans[name])
-        self._await_ready()
+        self.await_ready()
 
     def connect(self) -> "Mesh":
         """A connection to this mesh, and to no other.
@@ -174,7 +198,7 @@ class PrivateMesh:
         from meshflow.config.config import Config
         from meshflow.session.connection.connect import open_mesh
 
-        self._await_ready()
+        self.await_ready()
         own = Config()
         own.load_from_dict({"mesh": {"name": _NAME}})
         return open_mesh(own.settings, environ=self._environment())
@@ -193,6 +217,8 @@ class PrivateMesh:
             for process in self._nodes.values():
                 process.kill()
                 self._reap(process)
+            if self._place is not None and not self._may_have_runs:
+                self._place.command_locks.remove()
             self._removal.close()
 
     def _kill_prestarted(self) -> None:
@@ -212,7 +238,7 @@ class PrivateMesh:
         assert process.stdin is not None
         with suppress(BrokenPipeError):  # It has ended. `connect` will notice this.
             options = [plan.name, plan.queues, plan.slots, plan.profile.hex(), self._is_single, plan.resources]
-            process.stdin.write(json.dumps(options).encode() + b"\n")
+            process.stdin.write(json.dumps([*options, self._place]).encode() + b"\n")
             process.stdin.flush()
         self._ready_until[plan.name] = time.monotonic() + _READY_S
 
@@ -224,6 +250,7 @@ class PrivateMesh:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
+                cwd=self._cwd,
                 env=self._environment(),
                 pass_fds=[self._folder_lock],
                 start_new_session=True,  # Ctrl-C is for this process, which ends the nodes itself.
@@ -254,14 +281,18 @@ class PrivateMesh:
             "MESHFLOW_STATE_DIR": str(self._folder / "state"),
         }
 
-    def _await_ready(self) -> None:
+    def await_ready(self) -> None:
+        """Wait for the nodes that were started. Raises as `connect`."""
         while self._ready_until:
             name, until = self._ready_until.popitem()
             stdout = self._nodes[name].stdout
             assert stdout is not None
             readable, _, _ = select.select([stdout], [], [], max(0.0, until - time.monotonic()))
-            if not (readable and stdout.readline()):
+            if not (readable and (line := stdout.readline())):
                 raise self._start_error(name, is_running=not readable)
+            if self._place is not None:
+                self.not_kept = " ".join(line.decode(errors="replace").split()[2:])
+                self._may_have_runs = not self.not_kept
 
     def _start_error(self, name: str, *, is_running: bool) -> NodeDidNotStart:
         what = f"was not ready within {_READY_S:g} s" if is_running else "ended at once"

@@ -47,6 +47,10 @@ retention:                  # removes runs permanently; by default all are kept.
   output: ''                # 7d: the output of tasks is removed earlier than the runs
   keep: 0                   # number of newest runs of each workflow that are always kept
 
+history:                    # what `meshflow run` keeps; the oldest goes first, and never a submitted run
+  runs: 200                 # 0: no limit
+  size: 5GB                 # of these runs, and of the results that they have cached
+
 notify:                     # who is told about runs; by default nobody
   when: [failed]            # failed, completed, stopped, aborted, cancelled, ended (all of these), waiting
   longer_than: ''           # 10m: with `waiting`, how long a run may wait

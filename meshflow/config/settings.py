@@ -181,6 +181,15 @@ class RetentionSettings(Struct):
     """This number of the newest runs of each workflow is kept; without `runs`, all others are removed. 0: no effect."""
 
 
+class HistorySettings(Struct):
+    """The bounds for what `meshflow run` keeps. They never remove submitted runs."""
+
+    runs: int = 200
+    """The number of runs; 0: no limit."""
+    size: Annotated[int, _BYTES] = 5_000_000_000
+    """The size of these runs and of the results that they have cached; 0: no limit."""
+
+
 class NotifySettings(Struct):
     """Notices about runs that end or wait, from the nodes of this host."""
 
@@ -294,6 +303,7 @@ class Settings(Struct):
     """`logging.config.dictConfig` form, applied by nodes; empty: messages of level INFO on the terminal."""
     web: WebSettings = WebSettings()
     batch: BatchSettings = BatchSettings()
+    history: HistorySettings = HistorySettings()
 
 
 class SourcedValue(Struct):
@@ -316,6 +326,7 @@ SECTIONS: dict[str, type] = {
     "store": StoreSettings,
     "redis": RedisSettings,
     "retention": RetentionSettings,
+    "history": HistorySettings,
     "notify": NotifySettings,
     "web": WebSettings,
     "batch": BatchSettings,

@@ -587,6 +587,7 @@ class Run(Protocol):
     start_at: float | None
     started_at: float | None
     ended_at: float | None
+    is_foreground: bool
 
     @property
     def dags(self) -> Mapping[str, DagRun]:
@@ -599,6 +600,8 @@ class Run(Protocol):
 
 def within(run: Run, reason: Reason) -> Reason:
     """The reason of a task, if the state of its run is considered too: in a paused run, no task waits for a slot."""
+    if run.is_foreground and (reason.code in _OF_QUEUES or reason.code in _OF_NEEDS):
+        reason = Reason("slots_busy", reason.subject, "waits for a slot of `meshflow run`", reason.since)
     if run.paused_at is None or run.state.is_final:
         return reason
     if reason.code in _OF_QUEUES or reason.code in _OF_NEEDS:
@@ -643,13 +646,18 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         if run.state is State.FAILED:
             fix = f"meshflow retry {run.run}"
             return Reason("failed", subject, f"failed: {summary}", run.ended_at, fix=fix, because=because)
-        return Reason("ended_early", subject, _ended(run.state, summary), run.ended_at, because=because)
+        fix = f"meshflow retry {run.run}" if run.outcome.cause is Cause.KILLED else ""
+        return Reason("ended_early", subject, _ended(run.state, summary), run.ended_at, fix=fix, because=because)
     if store_error:
         return of_store(subject, store_error)
     if run.stopping is not None:
         return replace(_stopping(run, subject, run.stopping), because=_of_running(run))
     if run.paused_at is not None:
         return _paused(run, subject, "is paused", _of_running(run))
+    if run.is_foreground:
+        return Reason(
+            "running", subject, "runs in the terminal of `meshflow run`", run.created_at, because=_of_running(run)
+        )
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
         text = f"starts at {_format_time(run.start_at, now)}"
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)

@@ -376,7 +376,7 @@ class NodeLoop:
         def reply(answers: list[Answer]) -> None:
             self._perform(self.node.answered(token, answers, self._now()))
             if self.on_open_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
-                self.on_open_runs(answers[0])
+                self.on_open_runs([each for each in answers[0] if not each.foreground])
             elif requests == _SCHEDULE_SCAN and isinstance(answers[0], tuple) and isinstance(answers[1], tuple):
                 self.on_schedules(SCHEDULES.read(answers[0]))
                 self.on_pools([each.value for each in pools_in(answers[1])])

@@ -48,7 +48,7 @@ from meshflow.node.redis_service import RedisService
 from meshflow.node.share import Share, ShareOptions
 from meshflow.node.side_processes import SideProcesses
 from meshflow.node.store_contact import contact_store
-from meshflow.node.store_locator import StoreLocator, StoreOptions
+from meshflow.node.store_locator import GivenStore, StoreLocator, StoreOptions
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
@@ -145,6 +145,8 @@ class NodeOptions(Struct):
     former_port: int = 0
     former_peers: tuple[str, ...] = ()
     """These two are those of the node that this one replaces. The port is used unless `bind` names one."""
+    given_store: GivenStore | None = None
+    """The store for runs. The keys of the keyspace stay in that of `store_url`."""
 
 
 def serve(options: NodeOptions) -> int:
@@ -342,7 +344,13 @@ def _redis_service(
 def _store_locator(options: NodeOptions, ring: KeyRing) -> StoreLocator:
     is_joining, bind = bool(options.join), resolve(parse_address(options.bind or "127.0.0.1", 0)).host
     own = StoreOptions(
-        options.store_url, is_joining, options.is_alone, options.keeps_replica, bind, options.replica_port
+        options.store_url,
+        is_joining,
+        options.is_alone,
+        options.keeps_replica,
+        bind,
+        options.replica_port,
+        options.given_store,
     )
     return StoreLocator(
         own, state_path(options.mesh, os.environ), partial(state_folder, options.mesh, os.environ), ring

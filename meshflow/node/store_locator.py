@@ -33,6 +33,13 @@ if TYPE_CHECKING:
 _POLL_S = 0.1
 
 
+class GivenStore(Struct):
+    """An open store that a node uses in place of its own, and the files of this store, if it has any."""
+
+    store: Store
+    files: ValueFiles | None
+
+
 class StoreOptions(Struct):
     """The options of a node for its store."""
 
@@ -43,6 +50,7 @@ class StoreOptions(Struct):
     keeps_replica: bool = True
     bind: str = "127.0.0.1"
     replica_port: int = 0
+    given: GivenStore | None = None
 
 
 class StoreLocator:
@@ -91,6 +99,8 @@ class StoreLocator:
 
     def value_files(self) -> ValueFiles | None:
         """The files of the store, if it is an SQLite file of this host."""
+        if self._options.given is not None:
+            return self._options.given.files
         url = self._options.url.strip()
         if not self._uses_embedded or is_mongo(url) or url == "memory:":
             return None
@@ -106,6 +116,8 @@ class StoreLocator:
         return self._early
 
     def _open_own(self) -> Store | None:
+        if self._options.given is not None:
+            return self._options.given.store
         if self.is_borrowing or self._location.replica_set:
             return None
         if self._is_automatic:

@@ -130,6 +130,32 @@ def retire_flow(id: RunId) -> UpdateRun:
     return UpdateRun(id, 0, state=State.SKIPPED)
 
 
+# --- the history of foreground commands ---
+
+
+class HistoryItem(NamedTuple):
+    """What counts toward the bound of the history (`session/history/bound.py`)."""
+
+    command: str
+    run: RunId | None
+    """None: the results that the command has cached."""
+    size_bytes: int = 0
+    """0: it was not measured."""
+
+
+HISTORY = Kind[HistoryItem](
+    RunId("history"),
+    lambda record: HistoryItem(record.source, record.retry_of, record.total),
+    lambda item: {"source": item.command, "retry_of": item.run, "total": item.size_bytes},
+    is_named=False,
+)
+
+
+def note_size(id: RunId, size_bytes: int) -> UpdateRun:
+    """Sets the size of an item of the history."""
+    return UpdateRun(id, 0, total=size_bytes)
+
+
 # --- pools: JSON in `reason`, because every store refuses to change this for an old epoch ---
 
 

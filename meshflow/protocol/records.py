@@ -170,6 +170,8 @@ class RunRecord(Struct, tag=69):
     """The span in which the workflow run was submitted, as W3C's `traceparent` (`core/spans.py`); empty: none."""
     keep_going: bool = False
     """Whether a failure blocks only the tasks behind it."""
+    foreground: str = ""
+    """The id of the command whose private node runs it (`session/history/`); empty: the mesh runs it."""
 
 
 class Claimed(Struct, tag=60):

@@ -11,6 +11,7 @@ import signal
 import sys
 import threading
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 from meshflow.errors import MeshflowError, UsageError
@@ -24,6 +25,10 @@ _DRAIN_S = 1.0
 """The time for running tasks. It is short because no user waits for them any more."""
 
 
+_FINISH_S = 10
+"""The process ends after this time even if the store hangs. The next command completes the history."""
+
+
 def main() -> None:
     """Run the node with the plan from stdin, and the configuration of its environment."""
     try:
@@ -33,35 +38,48 @@ def main() -> None:
             from meshflow.node.serve import serve
             from meshflow.protocol.profile import profile_of
             from meshflow.protocol.structs import replace
+            from meshflow.session.history.place import Place
+            from meshflow.session.history.recorder import Recorder
             from meshflow.workers import node_options
 
             line = sys.stdin.readline()
             if not line:
                 return  # The other process no longer needs this node.
-            name, queues, slots, profile, is_alone, resources = json.loads(line)
+            name, queues, slots, profile, is_alone, resources, place = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
             exit_with_stdin()
             install({}, logging.WARNING)
+            recorder, not_kept = None, ""
+            try:
+                if place is not None:
+                    recorder = Recorder(Place(*place), json.dumps([os.getcwd(), queues, slots, resources]).encode())
+            except (MeshflowError, OSError) as problem:
+                not_kept = str(problem)
             options = node_options(
                 Config.from_file(None),
                 name=name,
                 queues=tuple(queues),
                 slots=slots,
-                on_ready=announce,
+                on_ready=partial(announce, not_kept=not_kept),
                 quiet=True,
                 **resources,
             )
             supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
-            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone))
+            given = None if recorder is None else recorder.for_node
+            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, given_store=given))
+            if recorder is not None:
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
+                signal.alarm(_FINISH_S)
+                recorder.finish()
     except MeshflowError as problem:
         sys.exit(f"error: {problem}")
     os._exit(code)  # Everything is closed. Python would remove every module first, while the user waits.
 
 
-def announce(member: "Member") -> None:
-    """Tell the process that has started this node that it is ready."""
-    print(f"ready {member.address}", flush=True)
+def announce(member: "Member", not_kept: str = "") -> None:
+    """Tell the process that has started this node that it is ready, and why it keeps no history."""
+    print("ready", member.address, *not_kept.split(), flush=True)
 
 
 def exit_with_stdin() -> None:

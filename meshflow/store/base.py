@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Generator, Sequence
+from itertools import islice
 from typing import Protocol, TypeVar
 
 from meshflow.errors import StoreUnavailable
@@ -76,6 +77,14 @@ def perform_steps(store: Store, steps: Generator[Sequence[Request], Sequence[Ans
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def perform_asks(store: Store, asks: Asks) -> list[list[Answer]]:
+    """The answers for each of these. A store that commits a batch at once saves time by going on with follow-ups."""
+    if any(then for _, then in asks) and (together := getattr(store, "perform_asks", None)):
+        return list(together(asks))
+    answers = iter(store.perform([request for requests, _ in asks for request in requests]))
+    return [list(islice(answers, len(requests))) for requests, _ in asks]
 
 
 def perform_with_follow_ups(

@@ -22,7 +22,7 @@ from meshflow.protocol.requests import Pickled, UpdateRun
 from meshflow.protocol.structs import replace
 from meshflow.store.document import Path, Tree
 from meshflow.store.mongo_collections import Bson
-from meshflow.store.rules import LARGE_BYTES, PROGRESS, escape_surrogates
+from meshflow.store.rules import LARGE_BYTES, PROGRESS, as_read, as_stored, escape_surrogates
 from meshflow.store.values import LargeValueRef
 
 PICKLE_MARK, FILE_MARK = "__meshflow_pickle__", "__meshflow_file__"
@@ -148,14 +148,14 @@ def encode_run(record: RunRecord) -> Bson:
     doc |= {name: getattr(record, name) for name in ("workflow", "parent", "created_at", "start_at", *PROGRESS)}
     doc |= {"state": record.state.value, "stop": record.stop.value}
     doc |= {name: escape_surrogates(doc[name]) for name in ("name", "reason", "stop_reason")}
-    return doc | {"created": wire.encode(record)}
+    return doc | {"created": wire.encode(as_stored(record))}
 
 
 def decode_run(doc: Bson) -> RunRecord:
     """The run record for a stored form."""
     changes = {name: decode_tree(doc[name]) for name in PROGRESS}
     changes |= {"state": State(doc["state"]), "stop": Stop(doc["stop"])}
-    return replace(wire.decode(RunRecord, doc["created"]), **changes)
+    return replace(as_read(wire.decode(RunRecord, doc["created"])), **changes)
 
 
 def run_changes(request: UpdateRun) -> Bson:

@@ -24,7 +24,8 @@ _SUFFIXES = (".sqlite", ".sqlite3", ".db")
 def open_store(url: str, embedded: Path | None = None, *, is_alone: bool = False) -> Store:
     """The store for this `url`. `embedded` is the path of this host's embedded store, which is used if `url` is empty.
     SQLite is opened at once. MongoDB is connected with the first batch, which raises StoreUnavailable if there is no
-    server. `is_alone`: no other node or command uses the SQLite file, so it needs no store process.
+    server. `is_alone`: this process is in a session of its own, which no terminal suspends, so it needs no store
+    process.
 
     Raises:
         UsageError: `url` does not name a store, or is malformed.

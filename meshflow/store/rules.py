@@ -95,6 +95,17 @@ def with_pause(record: RunRecord, at: float | None) -> RunRecord:
     return record if at is not None and record.paused_at is not None else replace(record, paused_at=at)
 
 
+def as_stored(record: RunRecord) -> RunRecord:
+    """The record of a foreground run is stored with a queue that no node serves, because nodes of version 0.3.0 do not
+    know `foreground`, and would claim the run."""
+    return replace(record, queue=f"{record.foreground}:{record.queue}") if record.foreground else record
+
+
+def as_read(record: RunRecord) -> RunRecord:
+    """The inverse of `as_stored`."""
+    return replace(record, queue=record.queue.removeprefix(f"{record.foreground}:")) if record.foreground else record
+
+
 def escape_surrogates(text: str) -> str:
     """The text in a form that every store accepts. UTF-8 cannot encode lone surrogates, which come from file names and
     output in other encodings. They are replaced by escape sequences, as in `wire.py`."""

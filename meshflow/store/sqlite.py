@@ -9,13 +9,14 @@ A single request is never rolled back, because a refused request has not written
 import os
 import sqlite3
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
+from itertools import starmap
 from pathlib import Path
 from typing import Any, assert_never
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
-from meshflow.ids import NodeId, workflow_of
+from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.requests import (
@@ -59,6 +60,8 @@ from meshflow.store.base import BUSY_S, Asks, perform_with_follow_ups
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,
+    as_read,
+    as_stored,
     dag_runs_of,
     escape_surrogates,
     is_waiting,
@@ -129,6 +132,14 @@ class SqliteStore:
             self._raise_as_store_error(problem)
             raise
 
+    def run_bytes(self, run: RunId) -> int:
+        """The size of all that the removal of a workflow run would delete. Raises sqlite3.Error."""
+        return self._open_session().removals.size_bytes(run)
+
+    def blob_bytes(self, blobs: Iterable[tuple[RunId, str]]) -> int:
+        """The size of the blobs with these runs and keys. Raises sqlite3.Error."""
+        return sum(starmap(self._open_session().blobs.size_bytes, blobs))
+
     def _raise_as_store_error(self, problem: BaseException) -> None:
         match problem:
             case sqlite3.Error():
@@ -190,9 +201,9 @@ class _Session(Statements):
     def __init__(self, connection: sqlite3.Connection, log_inode: int, files: ValueFiles) -> None:
         self.log_inode = log_inode
         self._connection = connection
-        self._blobs = SqliteBlobs(connection, files)
+        self.blobs = SqliteBlobs(connection, files)
         self._documents = SqliteDocuments(connection)
-        self._removals = SqliteRemovals(connection, self._documents)
+        self.removals = SqliteRemovals(connection, self._documents)
 
     def close(self) -> None:
         self._connection.close()
@@ -213,9 +224,9 @@ class _Session(Statements):
 
     def collect(self) -> None:
         """Remove the files that are no longer needed. The batch before is committed, whatever happens here."""
-        if self._blobs.may_have_garbage:
+        if self.blobs.may_have_garbage:
             with suppress(sqlite3.Error, OSError):
-                self._blobs.collect()
+                self.blobs.collect()
 
     def _perform(self, request: Request) -> Answer:
         try:
@@ -236,15 +247,15 @@ class _Session(Statements):
             case ReadLog():
                 return self._read_log(request)
             case GetBlob(run, key):
-                return self._blobs.get(workflow_of(run), key)
+                return self.blobs.get(workflow_of(run), key)
             case PutBlob(run, key, data):
-                return self._blobs.put(workflow_of(run), key, data)
+                return self.blobs.put(workflow_of(run), key, data)
             case CopyBlob():
-                return self._blobs.copy(request)
+                return self.blobs.copy(request)
             case PutFile(run, key, name):
-                return self._blobs.put_file(workflow_of(run), key, name)
+                return self.blobs.put_file(workflow_of(run), key, name)
             case FindFile(run, key):
-                return self._blobs.file_name(workflow_of(run), key) or False
+                return self.blobs.file_name(workflow_of(run), key) or False
             case CopyDocument():
                 return self._documents.copy(request)
             case CreateDocument(run, tokens=tokens):
@@ -268,7 +279,7 @@ class _Session(Statements):
             case PauseRun():
                 return self._pause(request)
             case RemoveDocument(run):
-                self._blobs.remove_values(run)
+                self.blobs.remove_values(run)
                 return self._documents.remove(run)
             case ReadOutput():
                 return self._read_output(request)
@@ -282,14 +293,14 @@ class _Session(Statements):
                 rows = self._select(f"SELECT {columns} FROM nodes WHERE seen_at >= ? ORDER BY node", since)
                 return tuple(RegisterNode(NodeId(row[0]), row[1], row[2], row[3], Reach(row[4])) for row in rows)
             case RemoveRun(run, output_only, ended_at):
-                return self._removals.remove_output(run) if output_only else self._removals.remove(run, ended_at)
+                return self.removals.remove_output(run) if output_only else self.removals.remove(run, ended_at)
             case RemoveOrphans():
-                return self._removals.remove_orphans(request)
+                return self.removals.remove_orphans(request)
             case RemoveNodes(before):
                 return self._connection.execute("DELETE FROM nodes WHERE seen_at < ?", (before,)).rowcount
             case Sweep():
-                swept = self._removals.sweep()
-                self._blobs.may_have_garbage |= swept.is_done
+                swept = self.removals.sweep()
+                self.blobs.may_have_garbage |= swept.is_done
                 return swept
             case _:
                 assert_never(request)
@@ -307,7 +318,7 @@ class _Session(Statements):
         if sections is not None:
             self._documents.create(run, sections)
         for key, data in request.blobs.items():
-            self._blobs.put(run, key, data)
+            self.blobs.put(run, key, data)
         return True
 
     def _records(self, condition: str, parameters: Sequence[object]) -> tuple[RunRecord, ...]:
@@ -412,7 +423,7 @@ class _Session(Statements):
 
 
 def _row(record: RunRecord) -> list[object]:
-    texts = {"state": record.state.value, "stop": record.stop.value, "created": wire.encode(record)}
+    texts = {"state": record.state.value, "stop": record.stop.value, "created": wire.encode(as_stored(record))}
     texts |= {name: escape_surrogates(getattr(record, name)) for name in ("reason", "stop_reason")}
     return [texts[name] if name in texts else getattr(record, name) for name in _COLUMNS]
 
@@ -424,4 +435,4 @@ def record_of(created: bytes, *progress: Any) -> RunRecord:
         changes["state"], changes["stop"] = State(changes["state"]), Stop(changes["stop"])
     except ValueError as problem:
         raise PeerError(f"the state of a run: {problem}") from problem
-    return replace(wire.decode(RunRecord, created), **changes)
+    return replace(as_read(wire.decode(RunRecord, created)), **changes)

@@ -58,6 +58,10 @@ class SqliteBlobs(Statements):
         name: str | None = self._select_one(f"CASE WHEN {_IS_FILE} THEN data END", run, key)
         return name
 
+    def size_bytes(self, run: RunId, key: str) -> int:
+        """The size of a blob; 0: there is none."""
+        return self._select_one(SIZE, run, key) or 0
+
     def put(self, run: RunId, key: str, data: bytes) -> bool:
         """Answer PutBlob. Raises Refusal."""
         check_blob(key, data)

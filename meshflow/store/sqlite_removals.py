@@ -105,6 +105,11 @@ class SqliteRemovals(Statements):
                 self._change("DELETE FROM removals WHERE run = ?", run)
         return Swept(row_count, size_bytes, is_done=False)
 
+    def size_bytes(self, run: RunId) -> int:
+        """The size of the rows and files of a workflow run."""
+        statements = [f"SELECT sum({size}) FROM {table} WHERE run >= ? AND run < ?" for table, _, size, _ in _TABLES]
+        return sum(self._select(each, run, _end_of(run))[0][0] or 0 for each in statements)
+
     # --- parts ---
 
     def _mark_removed(self, run: RunId) -> None:

@@ -18,7 +18,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from socket import socket
 
 from meshflow.errors import MeshflowError, StoreRefusal, UsageError
@@ -39,7 +38,7 @@ from meshflow.protocol.requests import (
     Sweep,
 )
 from meshflow.protocol.structs import Struct
-from meshflow.store.base import Store
+from meshflow.store.base import Store, perform_asks
 from meshflow.store.frames import has_answers
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.store.store_process import StoreProcess
@@ -76,11 +75,7 @@ def _is_needed(request: Request) -> bool:
 
 
 def _answers(store: Store, group: Sequence[_Submission]) -> list[list[Answer]]:
-    """The answers for each of these. A store that commits a batch at once saves time by going on with further ones."""
-    if any(submission.then for submission in group) and (perform_asks := getattr(store, "perform_asks", None)):
-        return list(perform_asks([(submission.requests, submission.then) for submission in group]))
-    answers = iter(store.perform([request for submission in group for request in submission.requests]))
-    return [list(islice(answers, len(submission.requests))) for submission in group]
+    return perform_asks(store, [(submission.requests, submission.then) for submission in group])
 
 
 class StoreThread:

@@ -162,6 +162,7 @@ class RunView:
         self.arguments: dict[str, object] = {}
         self.start_at: float | None = None
         """The wall clock time before which the run does not start; None: it starts at once."""
+        self.is_foreground = False
         self.paused_at: float | None = None
         """Since when the run is paused; None: it is not."""
         self.stopping: Stopping | None = None
@@ -185,6 +186,7 @@ class RunView:
         queued."""
         is_new = self.created_at is None
         self.name, self.queue, self.arguments = record.name, record.queue, record.arguments
+        self.is_foreground = bool(record.foreground)
         self.created_at, self.start_at, self.paused_at = record.created_at, record.start_at, record.paused_at
         self.workflow, self.retry_of, self.reused = record.workflow, record.retry_of, record.reused
         self._keep_going = record.keep_going

@@ -1,11 +1,12 @@
 """`meshflow retry`: runs the failed and changed tasks of a run again."""
 
+from contextlib import ExitStack
 from typing import Any
 
 import click
 
 from meshflow.cli.arguments import keep_going_option, params_option, read_arguments, remake_option
-from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.output import print_json
@@ -41,18 +42,35 @@ def retry(
     the default. The new run uses the current code, and the arguments of RUN, except those that you give here. Prints
     which tasks run again and why, and the id of the new run. All other tasks keep their results, and the data that they
     have stored.
+
+    A run of `meshflow run` is retried as it was started: in the foreground, on this machine, in its folder.
     """
     if "=" in reference:
         reference, pairs = LAST, (reference, *pairs)
-    with open_client() as client:
-        planned = client.run(reference).plan_retry(read_arguments(pairs), **options)
-        if dry_run and output == "json":
-            print_json(planned.document())
-            return
-        hint(str(planned))
-        if dry_run:
-            return
-        run = planned.start()
-        record = run.record
-        summary = f"retries {record.retry_of}; tasks reused: {record.reused}"
-        show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
+    from meshflow.cli.foreground_retry import retry_here, stored_node
+    from meshflow.client.client import Client
+    from meshflow.client.retry import PlannedRetry
+
+    config, arguments = load_config(), read_arguments(pairs)
+    with ExitStack() as opened:
+        client = opened.enter_context(Client(config, offline=True))
+        old = client.run(reference)
+
+        def plan(client: Client) -> PlannedRetry | None:
+            """Print the plan. Returns it, unless this is a dry run."""
+            planned = client.plan_retry(old.record, arguments, **options)
+            if dry_run and output == "json":
+                print_json(planned.document())
+            else:
+                hint(str(planned))
+            return None if dry_run else planned
+
+        if not config.settings.mesh.connect and (node := stored_node(old)):
+            opened.close()
+            click.get_current_context().exit(retry_here(config, node, plan, output, timeout))
+        if client.mesh.is_offline:  # A submitted run needs a node.
+            client = opened.enter_context(open_client(config))
+        if planned := plan(client):
+            run = planned.start()
+            summary = f"retries {run.record.retry_of}; tasks reused: {run.record.reused}"
+            show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)

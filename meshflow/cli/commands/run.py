@@ -1,10 +1,12 @@
-"""`meshflow run`: run a workflow immediately, on a temporary mesh that ends with the run."""
+"""`meshflow run`: run a workflow immediately, on a private node that ends with the command."""
 
 import gc
 import os
+from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,18 +19,18 @@ from meshflow.cli.arguments import (
     trace_option,
     workflow_arguments,
 )
-from meshflow.cli.base import command, load_config
+from meshflow.cli.base import command, has_connect_option, hint, load_config, mesh_options, open_client
 from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.history import NODE_NAME
 
 if TYPE_CHECKING:
-    from meshflow.client.exit_codes import ExitCode
-    from meshflow.client.private_mesh import PrivateMesh
+    from meshflow.client.client import Client
+    from meshflow.client.private_mesh import NodePlan
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
-    from meshflow.session.runs.part import Part
 
 
 @command("run")
@@ -41,11 +43,12 @@ if TYPE_CHECKING:
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @click.option("--debug", is_flag=True, help="If a task fails or calls breakpoint(), go on as `meshflow debug` does.")
+@click.option("--temporary", is_flag=True, help="Keep neither the run nor its cache, and use no earlier cache.")
 @resource_options
 @timeout_option
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
 @file_option
-@click.option("-c", "--config", metavar="FILE", help="Settings file to use.")
+@mesh_options
 @click.pass_context
 def run(
     ctx: click.Context,
@@ -65,58 +68,96 @@ def run(
     adopt: bool,
     slots: int | None,
     debug: bool,
+    temporary: bool,
     timeout: float | None,
     output: str,
     output_file: Path | None,
-    config: str | None,
     **resources: object,
 ) -> None:
     """Run WORKFLOW (a name, see `meshflow workflows`, a Python file, or a YAML file with a flow of flows or a
     template), show it until it ends, and print its result.
 
-    The command starts a mesh of one node on this machine for this run, ends it after the run, and removes its files.
+    The tasks run on this machine, and end with the command; with --connect, they run on that mesh. The run and its
+    cache are kept, so `meshflow explain`, `debug`, `retry`, `logs` and `result` work afterwards without a node.
     A result that cannot be printed whole, such as a picture, is kept in a file. The exit code tells how the run ended.
     """
-    from meshflow.client.private_mesh import NodePlan, PrivateMesh
     from meshflow.session.runs.part import Part
 
     if output_file is not None and not os.access(output_file.parent, os.W_OK | os.X_OK):
         raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
-    if config is not None:
-        ctx.ensure_object(dict)["config"] = config
+    is_remote = has_connect_option()
+    if is_remote and (slots or temporary or any(each not in (None, (), []) for each in resources.values())):
+        raise click.UsageError(
+            "--slots, --memory, --gpus, --offers and --temporary are for a run on this machine; "
+            "leave them out, or leave out --connect"
+        )
     part = Part.of(only, until, again)
-    load = partial(load_submission, queue=queue, environment=environment, may_connect=False)
+    load = partial(
+        load_submission,
+        workflow=workflow,
+        pairs=[*pairs, *more],
+        queue=queue,
+        environment=environment,
+        may_connect=is_remote,
+    )
     if dry_run or adopt:
-        submission = load(load_config(), workflow, [*pairs, *more])
+        submission = load(load_config())
         show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
-    resources["lowers_cpus"] = True
-    with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
-        loaded = load_config()
-        # The node imports the packages at the same time as the script does.
-        if profile := _guess_profile(loaded, workflow):
-            mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile, resources)])
-        submission = load(loaded, workflow, [*pairs, *more])
-        from meshflow.client.resolver import queues_of
+    with ExitStack() as opened:
+        if is_remote:
+            config = load_config()
+            submission, is_kept = load(config), True
+            client = opened.enter_context(open_client(config))
+        else:
+            from meshflow.client.private_mesh import NodePlan
 
-        mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0, resources=resources)])
-        if profile:  # At its end, Python would search the objects of the packages for garbage several times.
-            gc.collect()
-            rarely_collected.settle()
-        code = _follow(
-            mesh,
-            loaded,
-            submission,
-            output,
-            output_file,
-            timeout,
-            part,
-            debug=debug,
-            keep_going=keep_going,
-            remake=remake,
-            trace=trace,
-        )
-    ctx.exit(code)
+            plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
+            client, submission, is_kept = _start_node(opened, plan, workflow, load, is_temporary=temporary)
+        from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
+        from meshflow.client.exit_codes import exit_code_for_state
+        from meshflow.protocol.records import State
+
+        check = None if is_remote else needs_check(client, submission, part)
+        started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
+        if is_remote:
+            state = follow_on_mesh(started, output, output_file, timeout, client.config.settings.mesh.connect)
+        else:
+            state = follow_here(started, output, output_file, timeout, check, is_kept=is_kept)
+        if debug and state is State.FAILED:
+            from meshflow.cli.commands.debug import debug_here
+
+            debug_here(started, None, same_code=True)
+    ctx.exit(exit_code_for_state(state))
+
+
+def _start_node(
+    opened: ExitStack, plan: "NodePlan", workflow: str, load: "Callable[[Config], Submission]", *, is_temporary: bool
+) -> "tuple[Client, Submission, bool]":
+    """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow, and
+    whether its run will be kept. `opened` ends the client and the node."""
+    from meshflow.client.private_mesh import PrivateMesh
+    from meshflow.protocol.structs import replace
+
+    mesh = opened.enter_context(PrivateMesh())
+    config = load_config()
+    if not is_temporary:
+        mesh.keep_history(config)
+    if profile := _guess_profile(config, workflow):  # The node imports the packages at the same time as the script.
+        mesh.start(config, [replace(plan, profile=profile)])
+    submission = load(config)
+    from meshflow.client.resolver import queues_of
+
+    mesh.start(config, [replace(plan, queues=queues_of(submission))])
+    if profile:  # At its end, Python would search the objects of the packages for garbage several times.
+        gc.collect()
+        rarely_collected.settle()
+    from meshflow.cli.foreground import private_client
+
+    client = opened.enter_context(private_client(mesh, config))
+    if mesh.not_kept:
+        hint(f"note: this run is temporary, and neither the run nor its cache is kept: {mesh.not_kept}")
+    return client, submission, not is_temporary and not mesh.not_kept
 
 
 def _guess_profile(config: "Config", workflow: str) -> bytes:
@@ -131,57 +172,3 @@ def _guess_profile(config: "Config", workflow: str) -> bytes:
     except WorkflowNotFound:
         return b""
     return profile.encoded() if profile.modules else b""
-
-
-def _follow(
-    mesh: "PrivateMesh",
-    config: "Config",
-    submission: "Submission",
-    output: str,
-    path: Path | None,
-    timeout_s: float | None,
-    part: "Part",
-    *,
-    debug: bool,
-    **flags: Any,
-) -> "ExitCode":
-    """Run a workflow and show it until it ends.
-
-    Raises:
-        WaitTimeout: the run has not ended in time.
-    """
-    from meshflow.cli.follow import follow_run
-    from meshflow.cli.run_result import report_result
-    from meshflow.client.client import Client
-    from meshflow.client.exit_codes import exit_code_for_state
-    from meshflow.protocol.records import State
-    from meshflow.views.references import WaitTimeout
-
-    with Client(config, mesh=mesh.connect()) as client:
-        notify = config.settings.notify
-        if notify.command or notify.webhook or notify.email:  # The node of this mesh has no such settings, and no log.
-            length = notify.longer_than or None
-            client.on(
-                notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length
-            )
-        check = None
-        if submission.has_needs:
-            from meshflow.cli.lone_node import LoneNode
-
-            check = LoneNode(client.mesh, submission, part).check
-        run = client.submit_packed(submission, **flags, **part._asdict())
-        try:
-            state = follow_run(
-                run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
-            )
-        except WaitTimeout:
-            report_result(run, run.view(), path, output)
-            raise WaitTimeout(
-                f"{submission.spec.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as "
-                "long as the command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
-            ) from None
-        if debug and state is State.FAILED:
-            from meshflow.cli.commands.debug import debug_here
-
-            debug_here(run, None, same_code=True)
-        return exit_code_for_state(state)

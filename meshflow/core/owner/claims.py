@@ -13,6 +13,7 @@ Invariants:
 2. A claim is appended directly after the entries that were read before it.
 3. A run with a `start_at` is claimed only when the wall clock of this node shows this time, unless the run must be
    ended. So a wrong clock makes it start early or late, but never twice.
+4. A run of a foreground command is claimed only to cancel it.
 """
 
 from collections.abc import Iterator, Sequence
@@ -133,6 +134,8 @@ class Claims:
         """Decide about an open run that this node does not manage. `hinted_by`: the sender of a hint about it, or None;
         `wall_offset_s`: wall clock minus `now`."""
         if record.run in self._loads or self.stands_back:
+            return []
+        if record.foreground and record.stop is not Stop.CANCEL:
             return []
         if record.owner == self.me:
             # A node took it over and died before it changed the record, so all others believe that this node owns it.

@@ -34,6 +34,11 @@ def generation(wall_at: float) -> RunId:
     return RunId(f"{_PREFIX}{max(1, int(wall_at / PERIOD_S)):08d}")
 
 
+def is_generation(run: RunId) -> bool:
+    """Whether this is the id of a generation."""
+    return run.startswith(_PREFIX)
+
+
 def lookup_requests(key: str, wall_at: float) -> tuple[GetBlob, GetBlob]:
     """The requests that look for the result with a key. The second one is for the previous generation."""
     return GetBlob(generation(wall_at), key), GetBlob(generation(wall_at - PERIOD_S), key)
@@ -42,15 +47,20 @@ def lookup_requests(key: str, wall_at: float) -> tuple[GetBlob, GetBlob]:
 def newest(answers: Sequence[object]) -> tuple[bytes | None, bool]:
     """The result in the answers to `lookup_requests`, and whether it must be saved again to stay."""
     now, before = answers
-    if isinstance(now, bytes):
+    if isinstance(now, bytes) and now:
         return now, False
-    return (before, True) if isinstance(before, bytes) else (None, False)
+    return (before, True) if isinstance(before, bytes) and before else (None, False)
 
 
 def save_requests(key: str, data: bytes, wall_at: float) -> tuple[CreateRun, PutBlob]:
     """The requests that save a result. They may be repeated."""
     run = generation(wall_at)
     return GENERATIONS.put(run, "cache", None, wall_at), PutBlob(run, key, data)
+
+
+def forget_request(run: RunId, key: str) -> PutBlob:
+    """The request that removes one blob of a generation. An empty blob counts as missing."""
+    return PutBlob(run, key, b"")
 
 
 def outdated(answer: object, wall_at: float, *, is_all: bool) -> list[RunId]:

@@ -136,21 +136,17 @@ def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -
     does not exist yet and `create` is false."""
     if not IS_LINUX:
         return None
-    from meshflow.config.config import store_url
     from meshflow.network.folder import state_folder
-    from meshflow.network.remote_host import is_added
-    from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
+    from meshflow.session.connection.own_store import own_store_url
+    from meshflow.store.location import EMBEDDED_FILE
     from meshflow.store.open import open_store
 
-    settings = config.settings
-    url = store_url(settings.store)
-    if settings.mesh.connect or (settings.mesh.join and not url):
+    url, name = own_store_url(config, environ), config.settings.mesh.name
+    if url is None:
         return None
-    embedded = state_path(settings.mesh.name, environ) / EMBEDDED_FILE
-    if is_automatic(url) and (location := read_location(embedded.parent)).generation and not location.is_here:
-        return None
+    embedded = state_path(name, environ) / EMBEDDED_FILE
     if not url and not embedded.exists():
-        if not create or is_added(embedded.parent):
+        if not create:
             return None
-        state_folder(settings.mesh.name, environ)
+        state_folder(name, environ)
     return open_store(url, embedded)

@@ -27,7 +27,7 @@ from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
-from meshflow.store.base import NO_PRIMARY, through_election
+from meshflow.store.base import NO_PRIMARY, Store, through_election
 from meshflow.store.remote import AskTooLarge, RemoteStore
 from meshflow.views.nodes import NodeReport
 from meshflow.views.replicas import missing_majority
@@ -166,6 +166,11 @@ class Mesh:
     def is_offline(self) -> bool:
         """Whether it reads the store of this host, because no node answers (`offline.py`)."""
         return False
+
+    @property
+    def writable_store(self) -> Store:
+        """The store, also for requests that write (`offline.py`)."""
+        return self
 
     def close(self) -> None:
         """Close the connection to the node. The next request opens a new one."""

@@ -1,6 +1,6 @@
 """A mesh whose runs can be read also while none of its nodes is up: from the store of this host.
 
-Invariant: only nodes write. Without one, a request that would write fails as in every other mesh.
+Invariant: without a node, a request that would write fails as in every other mesh. Only `writable_store` accepts it.
 """
 
 import os
@@ -99,6 +99,11 @@ class OfflineMesh(Mesh):
         if all(isinstance(each, READS) for each in requests) and self.is_offline:
             return self.own_store.perform(requests)
         return super().perform(requests)
+
+    @property
+    def writable_store(self) -> Store:
+        """The store, also for requests that write."""
+        return self.own_store if self.is_offline else self
 
     def hint(self, message: Message) -> None:
         """Send a message that may get lost, as it does without a node."""

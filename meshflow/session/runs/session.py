@@ -3,17 +3,20 @@
 `Client` also finds workflows by name, plans retries, and calls functions.
 """
 
+import os
 import random
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
 from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from meshflow.config.config import Config
-from meshflow.errors import UsageError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
 from meshflow.moved import former_names
+from meshflow.network.folder import state_path
 from meshflow.protocol.graph import Placement
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
@@ -24,7 +27,9 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription
+from meshflow.session.history import locks
 from meshflow.session.runs.handle import RetryPlan, RunHandle
+from meshflow.system.platforms import IS_LINUX
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
@@ -75,6 +80,7 @@ class Session:
         from meshflow.sources.import_guard import check_client_allowed  # Nodes import this module, but need no models.
 
         check_client_allowed()
+        is_given = mesh is not None
         if offline and mesh is None:
             from meshflow.session.connection.offline import open_offline
 
@@ -87,6 +93,17 @@ class Session:
             mesh.connect()
         self._connections = Connections(mesh)
         self._reported_queues: set[str] = set()
+        if IS_LINUX and not is_given:
+            self._end_interrupted_runs(mesh)
+
+    def _end_interrupted_runs(self, mesh: Mesh) -> None:
+        """The runs of a `meshflow run` that was killed with its node would otherwise seem to be running."""
+        with suppress(MeshflowError):  # The next client tries again.
+            state = state_path(self.config.settings.mesh.name, os.environ)
+            if os.path.exists(state / locks.FOLDER) and locks.CommandLocks.all_in(folder := locks.lock_folder(state)):
+                from meshflow.session.history.interrupted import end_runs_of_dead_commands
+
+                end_runs_of_dead_commands(mesh.writable_store, folder)
 
     @property
     def connections(self) -> Connections:

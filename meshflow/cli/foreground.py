@@ -1,0 +1,91 @@
+"""Runs work in the foreground, for `meshflow run` and `meshflow retry`."""
+
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from meshflow.cli.base import hint
+from meshflow.cli.follow import follow_run
+from meshflow.cli.run_result import report_result
+from meshflow.client.client import Client
+from meshflow.protocol.records import State
+from meshflow.views.references import WaitTimeout
+
+if TYPE_CHECKING:
+    from meshflow.client.private_mesh import PrivateMesh
+    from meshflow.config.config import Config
+    from meshflow.packing.submission import Submission
+    from meshflow.session.runs.handle import RunHandle
+    from meshflow.session.runs.part import Part
+    from meshflow.views.run import RunView
+
+Check = Callable[["RunView"], None]
+
+
+def private_client(mesh: "PrivateMesh", config: "Config") -> Client:
+    """A client of the private node. Sends the notices of the settings, which that node does not have."""
+    client = Client(config, mesh=mesh.connect())
+    notify = config.settings.notify
+    if notify.command or notify.webhook or notify.email:
+        length = notify.longer_than or None
+        client.on(notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length)
+    return client
+
+
+def needs_check(client: Client, submission: "Submission", part: "Part") -> Check | None:
+    """The check for tasks that need what the private node lacks. Raises as `LoneNode`."""
+    if not submission.has_needs:
+        return None
+    from meshflow.cli.lone_node import LoneNode
+
+    return LoneNode(client.mesh, submission, part).check
+
+
+def follow_here(
+    run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, check: Check | None, *, is_kept: bool
+) -> State:
+    """Show a run of the private node until it ends, then its result, and after a failure the commands that help.
+
+    Raises:
+        WaitTimeout: the run has not ended in time.
+    """
+    gives_hints = is_kept and output == "text"
+    go_on = f"finished tasks are kept; to run the rest: meshflow retry {run.id}"
+    try:
+        state = follow_run(
+            run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
+        )
+    except KeyboardInterrupt:
+        if gives_hints:
+            hint(go_on)
+        raise
+    except WaitTimeout:
+        report_result(run, run.view(), path, output)
+        problem = WaitTimeout(
+            f"{run.name} did not end within {timeout_s:g} s and was ended, since the run lives as long as the command; "
+            "where nodes run by themselves it would go on: meshflow node, meshflow submit"
+        )
+        problem.hint = go_on if is_kept else ""
+        raise problem from None
+    if gives_hints and state is State.FAILED:
+        _show_next_steps("meshflow", run)
+    return state
+
+
+def follow_on_mesh(run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, connect: str) -> State:
+    """As `follow_here`, for a run on the mesh at `connect`. That run continues without the command."""
+    program = f"meshflow --connect {shlex.quote(connect)}"
+    try:
+        state = follow_run(run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output))
+    except KeyboardInterrupt:
+        hint(f"the run continues; to end it: {program} cancel {run.id}")
+        raise
+    if output == "text" and state is State.FAILED:
+        _show_next_steps(program, run)
+    return state
+
+
+def _show_next_steps(program: str, run: "RunHandle") -> None:
+    for purpose, command in (("see why", "explain"), ("look inside", "debug"), ("after a fix", "retry")):
+        hint(f"{purpose + ':':13}{program} {command} {run.id}")

@@ -1,0 +1,71 @@
+"""Retries a run of `meshflow run` on a private node with the folder and the options of the first one."""
+
+import json
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from meshflow.errors import NotRetryable
+from meshflow.protocol.requests import GetBlob
+from meshflow.protocol.structs import replace
+from meshflow.session.history import NODE_NAME, OPTIONS_BLOB
+
+if TYPE_CHECKING:
+    from meshflow.client.client import Client
+    from meshflow.client.retry import PlannedRetry
+    from meshflow.config.config import Config
+    from meshflow.session.runs.handle import RunHandle
+
+
+class StoredNode(NamedTuple):
+    """The content of `OPTIONS_BLOB`."""
+
+    folder: str
+    queues: list[str]
+    slots: int
+    resources: dict[str, Any]
+
+
+def stored_node(run: "RunHandle") -> StoredNode | None:
+    """The private node of a run; None: the run was submitted."""
+    data = run.session.ask(GetBlob(run.id, OPTIONS_BLOB)) if run.record.foreground else None
+    return StoredNode(*json.loads(data)) if isinstance(data, bytes) else None
+
+
+def retry_here(
+    config: "Config",
+    node: StoredNode,
+    plan: "Callable[[Client], PlannedRetry | None]",
+    output: str,
+    timeout_s: float | None,
+) -> int:
+    """Run the retry that `plan` returns, if any, and show it until it ends. Returns the exit code.
+
+    Raises:
+        NotRetryable: the folder of the run is gone, or the store cannot be written; and as `follow_here`.
+    """
+    from meshflow.cli.foreground import follow_here, needs_check, private_client
+    from meshflow.client.exit_codes import exit_code_for_state
+    from meshflow.client.private_mesh import NodePlan, PrivateMesh
+    from meshflow.client.resolver import queues_of
+    from meshflow.session.runs.part import Part
+
+    if not os.path.isdir(node.folder):
+        raise NotRetryable(f"the run was started in {node.folder}, which is not here; start it anew: meshflow run")
+    first = NodePlan(NODE_NAME, tuple(node.queues), node.slots, resources=node.resources)
+    with PrivateMesh(cwd=node.folder) as mesh:
+        mesh.keep_history(config)
+        mesh.start(config, [first])
+        with private_client(mesh, config) as client:
+            if mesh.not_kept:
+                raise NotRetryable(f"the run cannot be retried here: {mesh.not_kept}")
+            if (planned := plan(client)) is None:
+                return 0
+            check = None
+            if (submission := planned.submission) is not None:
+                # The script may name new queues or set variables. Then the node is replaced.
+                mesh.start(config, [replace(first, queues=queues_of(submission))])
+                mesh.await_ready()
+                client.mesh.close()
+                check = needs_check(client, submission, Part.of((), (), ()))
+            return exit_code_for_state(follow_here(planned.start(), output, None, timeout_s, check, is_kept=True))

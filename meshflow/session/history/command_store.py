@@ -1,0 +1,98 @@
+"""The store of the user's mesh, as the private node of one command sees it.
+
+Invariants:
+1. Each run that the node creates is marked with the command, and each workflow run gets an entry of `HISTORY`.
+2. The node finds no work but these runs: no other open runs, schedules, watches or pools.
+3. The node learns no address of another node, and stores none of its own. So no two nodes meet through the store.
+"""
+
+import threading
+from collections.abc import Sequence
+
+from meshflow.core.upkeep.result_generations import is_generation
+from meshflow.ids import RunId, workflow_of
+from meshflow.protocol.catalog import POOLS, SCHEDULES
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import (
+    Answer,
+    CopyBlob,
+    CreateRun,
+    ListNodes,
+    ListRuns,
+    LoadRun,
+    PutBlob,
+    PutFile,
+    RegisterNode,
+    Request,
+)
+from meshflow.protocol.structs import replace
+from meshflow.session.history import OPTIONS_BLOB
+from meshflow.session.history.bound import run_entry
+from meshflow.store.base import Asks, Store, perform_asks
+
+_OTHER = "other"
+"""Stands for the mesh in `RunRecord.foreground`, so that the private node leaves submitted runs alone."""
+
+
+class CommandStore:
+    """Passes requests on to `store`, for the command with this id. `options` is the content of `OPTIONS_BLOB`."""
+
+    def __init__(self, store: Store, command: str, options: bytes) -> None:
+        self._store, self._command, self._options = store, command, options
+        self.cached: dict[tuple[RunId, str], None] = {}
+        """The generations and keys of the blobs that the node has added to the cache."""
+        self.in_use = threading.Lock()
+
+    def perform(self, requests: Sequence[Request]) -> list[Answer]:
+        """See `Store.perform`."""
+        return self.perform_asks([(requests, ())])[0]
+
+    def perform_asks(self, asks: Asks) -> list[list[Answer]]:
+        """See `SqliteStore.perform_asks`."""
+        entries = [
+            run_entry(each.record, self._command)
+            for requests, then in asks
+            for each in (*requests, *then)
+            if isinstance(each, CreateRun) and each.record.parent is None
+        ]
+        marked = [([*map(self._marked, requests)], [*map(self._marked, then)]) for requests, then in asks]
+        with self.in_use:
+            _, *answers = perform_asks(self._store, [(entries, ()), *marked])
+        return [[*map(self._visible, (*ask[0], *ask[1]), each)] for ask, each in zip(asks, answers, strict=True)]
+
+    def close(self) -> None:
+        """The store stays open, because the history is completed after the node has stopped."""
+
+    def _marked(self, request: Request) -> Request:
+        match request:
+            case CreateRun(record) if record.parent is None:
+                blobs = request.blobs | {OPTIONS_BLOB: self._options}
+                return replace(request, record=replace(record, foreground=self._command), blobs=blobs)
+            case CreateRun(record) if record.run != workflow_of(record.run):
+                return replace(request, record=replace(record, foreground=self._command))
+            case RegisterNode():
+                return replace(request, address="")
+            case PutBlob(run=run, key=key) | PutFile(run=run, key=key) | CopyBlob(run=run, key=key) if is_generation(
+                run
+            ):
+                self.cached[run, key] = None
+        return request
+
+    def _visible(self, request: Request, answer: Answer) -> Answer:
+        match request, answer:
+            case ListRuns(parent=SCHEDULES.parent | POOLS.parent), tuple():
+                return ()
+            case ListRuns(), tuple(records):
+                return tuple(
+                    self._seen(each) for each in records if each.state.is_final or each.foreground == self._command
+                )
+            case LoadRun(), RunRecord() as record:
+                return self._seen(record)
+            case ListNodes(), tuple(nodes):
+                return tuple(replace(each, address="") if each.address else each for each in nodes)
+        return answer
+
+    def _seen(self, record: RunRecord) -> RunRecord:
+        if record.foreground == self._command:
+            return replace(record, foreground="")
+        return record if record.state.is_final else replace(record, foreground=_OTHER)

@@ -1,0 +1,75 @@
+"""Opens and completes the history in the private node of a command."""
+
+import os
+import shutil
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from meshflow.config.config import Config
+from meshflow.node.store_locator import GivenStore
+from meshflow.protocol.requests import RemoveNodes
+from meshflow.session.history import bound
+from meshflow.session.history.command_store import CommandStore
+from meshflow.session.history.interrupted import end_runs, end_runs_of_dead_commands
+from meshflow.session.history.locks import CommandLocks
+from meshflow.session.history.place import CannotKeep, Place
+from meshflow.store.base import Store
+from meshflow.store.open import is_mongo, open_store, sqlite_path
+from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
+
+_CLEAN_EVERY_S, _CLEAN_LIMIT_S = 3600.0, 1.0
+
+
+class Recorder:
+    """The history of one command. `options` is as in `CommandStore`.
+
+    Raises:
+        MeshflowError, OSError: the store cannot be written.
+    """
+
+    def __init__(self, place: Place, options: bytes) -> None:
+        self._place = place
+        self._path = sqlite_path(place.url, None) if place.url and not is_mongo(place.url) else None
+        with ExitStack() as opened:
+            opened.enter_context(place.command_locks.hold_as_node())
+            self._store = opened.enter_context(closing(_open(place)))
+            self._store.perform([RemoveNodes(before=0.0)])  # Changes nothing, but needs the right to write.
+            if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
+                raise CannotKeep(f"the disk of {self._path} is nearly full")
+            self._opened = opened.pop_all()
+        self._view = CommandStore(self._store, place.command, options)
+        self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
+
+    def finish(self) -> None:
+        """End the runs that the stopped node has left open, and apply the bounds. Raises as the store."""
+        place, store, folder = self._place, self._store, Path(self._place.locks)
+        with self._view.in_use, self._opened:
+            end_runs(store, place.command, time.time())
+            place.command_locks.remove()
+            bound.note_cached(store, place.command, self._view.cached)
+            end_runs_of_dead_commands(store, folder, wait_s=0.0)
+            living = {place.command, *(each.id for each in CommandLocks.all_in(folder) if not each.has_ended(0.0))}
+            bound.trim(store, place.max_runs, place.max_bytes, living)
+            if self._path is not None and _is_due(folder / "last.cleaning"):
+                bound.remove_unused(store, _CLEAN_LIMIT_S)
+
+
+def _open(place: Place) -> Store:
+    if place.url:
+        return open_store(place.url, is_alone=True)
+    from meshflow.session.connection.connect import open_mesh
+
+    config = Config()
+    config.load_from_dict({"mesh": place.mesh})
+    others = {name: value for name, value in os.environ.items() if not name.startswith("MESHFLOW_")}
+    return open_mesh(config.settings, environ=others | place.environ)
+
+
+def _is_due(stamp: Path) -> bool:
+    """Whether the time for a cleaning has come. The file has the time of the last one."""
+    is_new = not stamp.exists()
+    is_due = not is_new and abs(time.time() - stamp.stat().st_mtime) > _CLEAN_EVERY_S
+    if is_new or is_due:
+        stamp.touch()
+    return is_due
