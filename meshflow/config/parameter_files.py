@@ -5,6 +5,8 @@ of its file. `models/nested_arguments.py` converts the values.
 """
 
 import json
+import logging
+import re
 from collections.abc import Callable, Iterable
 from os import PathLike
 from os.path import expanduser
@@ -14,6 +16,17 @@ from typing import Any
 from meshflow.config.document import BadDocument, parse_yaml
 from meshflow.config.spelling import FileValue, Spelled
 from meshflow.config.texts import read_text
+
+_MISTAKES = {
+    r"^```": "the ``` of Markdown",
+    r"^[^\"'#\n]*[\xa0\u200b]": "a no-break or invisible space",
+    r"^[^\"'#\n]*[“”„]": "a typographic quote",
+    r"(^|\s)(//|/\*)": "a comment of JavaScript",
+    r",\s*\}": "a comma before a closing brace",
+}
+"""Causes that the messages of the parsers for JSON and TOML do not name."""
+
+_log = logging.getLogger(__name__)
 
 
 def read_params(*files: str | PathLike[str], **named: str | PathLike[str]) -> dict[str, Any]:
@@ -38,6 +51,8 @@ def read_files(files: Iterable[tuple[str, str | PathLike[str]]]) -> dict[str, An
         place = f"file {str(path)!r}"
         try:
             content = _parse(read_text(path), path.suffix.lower(), place)
+            if content == {}:
+                _log.warning("%s is empty, and sets no parameter", place)
             _merge(arguments, _sections({name: content} if name else content, place))
         except OSError as problem:
             raise BadDocument(f"{place} with parameters cannot be read: {problem.strerror}") from None
@@ -55,7 +70,15 @@ def _parse(text: str, ending: str, place: str) -> Any:
     try:
         return _PARSERS[ending](text)
     except ValueError as problem:
-        raise BadDocument(f"{place} is not valid {ending[1:].upper()}: {problem}") from None
+        raise BadDocument(f"{place} is not valid {ending[1:].upper()}: {problem}{_mistake(text)}") from None
+
+
+def _mistake(text: str) -> str:
+    for pattern, mistake in _MISTAKES.items():
+        if found := re.search(pattern, text, re.MULTILINE):
+            line = text.count("\n", 0, found.start() + 1) + 1
+            return f"; line {line} has {mistake}"
+    return ""
 
 
 def _parse_json(text: str) -> Any:

@@ -99,6 +99,25 @@ def test_error_names_file_and_key(text: str, message: str) -> None:
         value_of(one(Binning), saved(text))
 
 
+@pytest.mark.parametrize(
+    ("name", "text", "message"),
+    [
+        ("p.json", '{"b": 1, "b": 2}', "'b' is set twice"),
+        ("p.json", '{\n"b": 1,\n}', "line 2 has a comma"),
+        ("p.toml", "b =\xa01", "line 1 has a no-break"),
+    ],
+)
+def test_invalid_file_is_refused_with_cause(name: str, text: str, message: str) -> None:
+    with pytest.raises(UsageError, match=f"{name}.*{message}"):
+        saved(text, name)
+
+
+def test_empty_file_and_similar_key_of_dictionary_get_warnings(caplog: pytest.LogCaptureFixture) -> None:
+    assert value_of(one(dict, {"length": 1}), saved("# Nothing") | saved("b: {lenght: 2}")) == {"lenght": 2}
+    assert "is empty" in caplog.text
+    assert "did you mean 'length'" in caplog.text
+
+
 def test_later_files_and_overrides_change_single_values() -> None:
     saved("b: {version: a, folder: raw}")
     saved('{"b": {"version": "b"}}', "q.json")
