@@ -16,7 +16,7 @@ from tests.source_tree import Module, check, functions, imports, module_of, modu
 
 LAYERS = (
     *("errors", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
-    *("jsonable", "strict_json", "event_log", "logger", "config/", "core/"),
+    *("jsonable", "strict_json", "event_log", "logger", "system/extras", "config/", "core/"),
     *("system/", "store/", "network/", "replication/", "values/"),
     *(
         "interpreter/",
@@ -97,6 +97,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "redis": ("models/signal.py",),
     "uvloop": ("services/keeper_process.py",),
     "uv": ("environments/installer.py",),
+    "packaging": ("environments/pylock.py",),
     "cronsim": ("config/cron.py",),
     "yaml": ("config/config.py", "config/document.py", "volumes/file_types.py"),
     "fsspec": ("volumes/filesystems.py",),

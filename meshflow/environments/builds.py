@@ -23,12 +23,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshflow.environments import upkeep
-from meshflow.environments.installer import Installer
+from meshflow.environments.installer import Installer, find_uv
 from meshflow.environments.places import PLATFORM, digest_of, folder_digest, is_environment, python_problem
 from meshflow.errors import UsageError
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.passwords import HIDDEN, hide_passwords
-from meshflow.protocol.environment import CONDA, FOLDER, PIP_SECTION, Environment
+from meshflow.protocol.environment import BUILD_SETTING, CONDA, FOLDER, PIP_SECTION, SOURCE_SETTING, Environment
 from meshflow.protocol.structs import Struct, msgspec
 from meshflow.system import pinned_code
 from meshflow.system.durable_files import replace_file
@@ -157,12 +157,15 @@ def _build(environment: Environment, folder: Path, log: Log) -> Built:
 
 
 def _install(environment: Environment, installer: Installer, log: Log) -> None:
-    text = environment.lock.replace(f"//{HIDDEN}@", "//").replace(f"/t/{HIDDEN}/", "/")
+    text = re.sub(r"/t/\*+/", "/", environment.lock.replace(f"//{HIDDEN}@", "//"))
     if environment.kind == CONDA:
-        from meshflow.environments.solver import create_conda
+        from meshflow.environments import conda
 
         addresses, _, text = text.partition(PIP_SECTION)
-        create_conda(installer, addresses.splitlines())
+        conda.create(installer, addresses.splitlines())
+        if text:  # A source package may need the compilers and libraries of the environment.
+            variables = activation(installer.prefix, _ISOLATION | dict(environment.variables))
+            installer.variables = activated(variables, installer.variables)
     else:
         installer.create(os.path.realpath(sys.executable) if environment.python == PYTHON else "", environment.python)
     lines = text.splitlines()
@@ -170,8 +173,20 @@ def _install(environment: Environment, installer: Installer, log: Log) -> None:
         installer.install(lines[:1])
         if missing := installer.install_available(lines[1:]):
             log(f"warning: these packages cannot be installed, and are left out: {', '.join(missing)}")
-    elif lines:
-        installer.install(lines)
+    else:
+        _install_locked(installer, lines)
+
+
+def _install_locked(installer: Installer, lines: list[str]) -> None:
+    if any(each.startswith(BUILD_SETTING) for each in lines) and not find_uv():
+        raise UsageError("its project has build settings for uv, which this host lacks; install uv there")
+    if settings := [each for each in lines if each.startswith((SOURCE_SETTING, BUILD_SETTING))]:
+        installer.write("pyproject.toml", ["[tool.uv]", *(each.partition(" ")[2] for each in settings)])
+    options = [each for each in lines if each.startswith("--") and each != "--require-hashes"]
+    packages = [each for each in lines if not each.startswith("--") and each not in settings]
+    for has_hash in (True, False):  # If one package has a hash, pip demands hashes for all.
+        if group := [each for each in packages if (" --hash" in each) == has_hash]:
+            installer.install([*options, *group])
 
 
 # --- the variables that the activation of an environment sets, in a form that fits the variables of any task ---

@@ -38,7 +38,9 @@ class Wishes(Struct):
 
 def without_login(line: str) -> str:
     """A line as it may be kept. A password that is a variable stays, and each host expands it."""
-    return line if _WITH_VARIABLE.search(line) else hide_passwords(_LOGIN.sub(HIDDEN, line))
+    if _WITH_VARIABLE.search(line):
+        return line
+    return hide_passwords(_LOGIN.sub(HIDDEN, line) if re.search("https?://", line) else line)
 
 
 def package_name(line: str) -> str:
@@ -71,7 +73,7 @@ def read_conda(path: Path) -> Wishes:
     wishes = Wishes(variables={name: str(value) for name, value in variables.items()})
     for channel in map(str, channels):
         if channel != "nodefaults":
-            wishes.channels.append(_address(channel, path) if channel.startswith((".", "/", "~")) else channel)
+            wishes.channels.append(address_of(channel, path) if channel.startswith((".", "/", "~")) else channel)
     for each in content["dependencies"]:
         if isinstance(each, str):
             wishes.specs.append(each)
@@ -89,25 +91,34 @@ def _add(wishes: Wishes, packages: list[str], text: str, files: tuple[Path, ...]
         found = _OPTION.fullmatch(line)
         option, value = (_LONG.get(found[1], found[1]), found[2].strip("\"'")) if found else ("", line)
         if option in ("--requirement", "--constraint"):
-            included = local_path(_address(value, files[-1]))
+            included = local_path(address_of(value, files[-1]))
             if "://" in value or included in files:
                 raise UsageError(f"{line!r} must name a local file that does not include this one")
             target = packages if option == "--requirement" else wishes.constraints
             _add(wishes, target, read_text(included), (*files, included))
         elif option in ("--find-links", "--index-url", "--extra-index-url"):
-            wishes.options.append(f"{option} {_address(value, files[-1])}")
+            wishes.options.append(f"{option} {address_of(value, files[-1])}")
         elif option not in ("", "--editable"):
             wishes.options.append(line)
-        elif local := _LOCAL.fullmatch(value):
-            address = _address(local["path"], files[-1])
-            if local_path(address).is_dir():
-                raise UsageError(f"{line!r} is a folder, which no lock can pin; remove the line, or name a wheel")
-            packages.append(f"{local['name'] or ''}{address}{local['rest'].replace(';', ' ;', 1)}")
         elif value:
-            packages.append(value)
+            packages.append(absolute_requirement(value, files[-1]))
 
 
-def _address(written: str, file: Path) -> str:
+def absolute_requirement(line: str, file: Path) -> str:
+    """A requirement of `file`, with a `file:` address in place of a path."""
+    if local := _LOCAL.fullmatch(line):
+        return f"{local['name'] or ''}{address_of(local['path'], file)}{local['rest'].replace(';', ' ;', 1)}"
+    return line
+
+
+def folder_in(pin: str) -> Path | None:
+    """The folder from which a pin would be installed; None: it names a version, a file or a repository."""
+    address = pin.rpartition(" @ ")[2]
+    return local_path(address) if address.startswith("file:") and local_path(address).is_dir() else None
+
+
+def address_of(written: str, file: Path) -> str:
+    """The absolute address for a path or an address in `file`."""
     if re.match(r"(?!file:)\S+://|\$\{", written):
         return written
     path = local_path(written) if written.startswith("file:") else os.path.expanduser(written)

@@ -5,6 +5,7 @@ This module also runs on other hosts, under the rules of `network/remote_host.py
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -16,6 +17,8 @@ from typing import Callable  # noqa: UP035
 _ERROR_LINES = 20
 _NO_NETWORK = re.compile(r"error sending request|Retrying \(")
 """The words of uv, and those of pip."""
+_HASH_LINE = re.compile(r"\s*sha\d+:\w+|\s*Expected +or .*")
+"""A list of hashes would push the name of the package out of an error."""
 
 
 def find_program(name: str) -> str:
@@ -34,7 +37,21 @@ def find_uv() -> str:
 
 def cache_options(requirements: list[str]) -> list[str]:
     """uv would take a wheel from its cache although the one in a local folder was built again."""
-    return ["--no-cache"] if any(each.startswith("--find-links file:") for each in requirements) else []
+    return ["--no-cache"] if any(re.search("find-links .*file:", each) for each in requirements) else []
+
+
+def ask(command: list[str], folder: Path, variables: dict[str, str]) -> str:
+    """The answer of a solver, which may use the user's cache. Raises RuntimeError."""
+    done = subprocess.run(
+        command, input="", capture_output=True, encoding="utf-8", errors="replace", cwd=folder, env=variables
+    )
+    if done.returncode:
+        words = done.stderr.strip() or done.stdout.strip()
+        with suppress(ValueError, LookupError):
+            answer = json.loads(done.stdout)
+            words = answer.get("message") or answer.get("error") or answer["log_history"][0]["message"]
+        raise RuntimeError(words)
+    return done.stdout
 
 
 class Installer:
@@ -47,13 +64,14 @@ class Installer:
         self.prefix = folder / "environment"
         self.python = str(self.prefix / "bin" / "python")
         self._folder, self._log, self._uv = folder, log, find_uv()
-        self._variables = {
+        self.variables = {
             "UV_CACHE_DIR": str(cache / "uv"),
             "UV_LINK_MODE": "copy",
             "CONDA_PKGS_DIRS": str(cache / "conda"),
             **os.environ,
             "UV_PYTHON_INSTALL_DIR": str(folder / "python"),
             "PYTHONPATH": "",  # pip would take the packages there for installed.
+            "CONDA_REGISTER_ENVS": "false",
             "NO_COLOR": "1",
         }
 
@@ -66,7 +84,7 @@ class Installer:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             cwd=self._folder,
-            env=self._variables,
+            env=self.variables,
             encoding="utf-8",
             errors="replace",
         ) as process:
@@ -79,6 +97,7 @@ class Installer:
                 process.wait()
                 raise
         if process.returncode:
+            lines = [line for line in lines if not _HASH_LINE.fullmatch(line)] if len(lines) > _ERROR_LINES else lines
             raise RuntimeError("\n".join(lines[-_ERROR_LINES:]) or f"{command[0]} has ended with {process.returncode}")
         return "\n".join(lines)
 

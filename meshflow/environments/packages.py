@@ -5,6 +5,13 @@ import re
 from functools import cache
 from importlib.metadata import Distribution, distributions
 
+FOR_TASKS = (
+    ("cloudpickle", "cloudpickle", "3"),
+    ("msgpack", "msgpack-python", "1.0.5"),
+    ("msgspec", "msgspec", "0.20"),
+)
+"""What every task process imports: the names for pip and for conda, and the oldest version."""
+
 _FIRST = "cloudpickle"
 """MeshFlow needs it, and it is small. If it cannot be installed, nothing can."""
 

@@ -7,6 +7,10 @@ REQUIREMENTS, CONDA, FOLDER = "requirements", "conda", "folder"
 PIP_SECTION = "\n@PIP\n"
 """In the lock of a conda environment, requirements follow this line."""
 
+SOURCE_SETTING, BUILD_SETTING = "#uv ", "@uv "
+"""Among requirements, these prefixes mark a line of `[tool.uv]`. The first is a comment, because addresses and hashes
+already decide the packages. The second changes how packages are built, so pip and older nodes must refuse the line."""
+
 
 class Environment(Struct):
     """The packages with which some work runs."""

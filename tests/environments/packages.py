@@ -48,9 +48,11 @@ def requirements_file(path: Path, *lines: str, wheels: str = "wheels") -> Path:
     return path
 
 
-def conda_package(channel: Path, name: str, version: str, files: Mapping[str, str]) -> None:
+def conda_package(
+    channel: Path, name: str, version: str, files: Mapping[str, str], depends: Sequence[str] = ()
+) -> None:
     """Adds a package with these executable files to a local channel."""
-    index = {"name": name, "version": version, "build": "0", "build_number": 0, "depends": [], "subdir": "noarch"}
+    index = {"name": name, "version": version, "build": "0", "build_number": 0, "depends": depends, "subdir": "noarch"}
     index["noarch"] = "generic"
     paths = [{"_path": each, "path_type": "hardlink", "size_in_bytes": len(text)} for each, text in files.items()]
     info = {"info/index.json": json.dumps(index), "info/paths.json": json.dumps({"paths": paths, "paths_version": 1})}

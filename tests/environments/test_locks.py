@@ -106,7 +106,7 @@ def test_functions_need_no_wheels_of_their_own_but_refuse_old_ones(project: Path
     assert pins(locked(project, functions=True)) == ["below==1.0"]
     wheel(wheels, "msgspec", "0.1")
     requirements_file(project / "r.txt", "msgspec==0.1")
-    with pytest.raises(UsageError, match=r"msgspec>=0\.20"):
+    with pytest.raises(UsageError, match=r"it has msgspec==0\.1, but MeshFlow needs msgspec>=0\.20"):
         locked(project, functions=True)
 
 
@@ -116,10 +116,15 @@ def test_functions_need_no_wheels_of_their_own_but_refuse_old_ones(project: Path
         ("r.txt", None, "r.txt: No such file"),
         ("venv", None, "venv does not exist"),
         ("wheels", None, "a folder without one"),
-        ("pyproject.toml", "", "another kind of file"),
+        ("poetry.lock", "", "another kind of file"),
+        ("pyproject.toml", "", "declares no dependencies"),
+        ("pyproject.toml", "[project", "not valid TOML"),
+        ("uv.lock", "", "pyproject.toml: No such file"),
+        ("pylock.toml", "", "lock-version 1"),
+        ("pylock.toml", "lock-version = '1.0'\npackages = [{}]", "no valid pylock.toml"),
         ("r.txt", "-r gone.txt", "gone.txt: No such file"),
         ("r.txt", "-r r.txt", "does not include this one"),
-        ("r.txt", "-e .", "is a folder"),
+        ("r.txt", "-e .", "does not appear to be a Python project"),
         ("r.txt", f"{HEAD}tiny==7", "no version of tiny==7"),
         ("r.txt", f"{HEAD}tiny = 7", "tiny = 7"),
         ("e.yml", "steps: []", "no list `dependencies`"),

@@ -45,7 +45,7 @@ def environments(ctx: click.Context, output: str) -> None:
 @click.option("--for", "use", type=click.Choice(["functions", "commands"]), help="Only for this use; default: both.")
 @mesh_options
 def make(file: str, use: str | None) -> None:
-    """Lock and make the environment of a requirements file or a conda file, and print its folders.
+    """Lock and make the environment of a requirements file, uv project or conda file, and print its folders.
 
     Nodes do this by themselves. Use it on a login node, if the nodes share its folder and have no network.
     """
