@@ -1,6 +1,7 @@
 """Sample sheets as people save them."""
 
 import io
+import re
 import sys
 import zipfile
 from datetime import date, datetime, time
@@ -137,6 +138,8 @@ def workbook(value="x", form="General", change=lambda sheet: None):
         (date(2024, 2, 1), "dd/mm/yy", "2024-02-01"),
         (datetime(2024, 2, 1, 8, 30), "dd/mm/yy hh:mm", "2024-02-01T08:30:00"),
         (time(8, 30), "hh:mm", "08:30:00"),
+        (0.00001, "0.00000", "0.00001"),
+        (-0.0000001, "0.0%", "-0.00001%"),
     ],
 )
 def test_cells_of_a_workbook_are_texts(value, form, text):
@@ -155,6 +158,28 @@ def test_cells_of_a_workbook_are_texts(value, form, text):
 def test_unclear_cells_of_a_workbook_are_refused(value, change, message):
     with pytest.raises(UsageError, match=message):
         parse(workbook(value, change=change))
+
+
+def edited(data, pattern, replacement):
+    result = io.BytesIO()
+    with zipfile.ZipFile(io.BytesIO(data)) as old, zipfile.ZipFile(result, "w") as new:
+        for name in old.namelist():
+            new.writestr(name, re.sub(pattern, replacement, old.read(name)))
+    return result.getvalue()
+
+
+@pytest.mark.parametrize(("form", "text"), [("General", "0"), ("yyyy-mm-dd", "00:00:00")])
+def test_a_zero_counts_only_if_its_formula_was_calculated(form, text):
+    data = edited(workbook("=1-1", form), rb"</f><v( ?/>|></v>)", b"</f><v>0</v>")
+    with pytest.raises(UsageError, match="row 4, column B: the formula was never calculated"):
+        parse(data)
+    assert parse(edited(data, b'fullCalcOnLoad="1"', b""))[0]["value"] == text
+
+
+def test_a_strict_workbook_is_named():
+    usual, strict = b"schemas.openxmlformats.org/spreadsheetml/2006", b"purl.oclc.org/ooxml/spreadsheetml"
+    with pytest.raises(UsageError, match="Strict Open XML"):
+        parse(edited(workbook(), usual, strict))
 
 
 def test_one_of_several_worksheets_must_be_chosen():

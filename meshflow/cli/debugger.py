@@ -128,7 +128,7 @@ def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger
             with suppress(OSError):
                 os.chdir(replay.staging.top)
         tell("the debugger is at the error:  p NAME prints a value, u and d go up and down, h helps, q ends")
-        _open_debugger(_first_of_group(error).__traceback__ if isinstance(error, BaseExceptionGroup) else trace)
+        _open_debugger(_first_of_group(error.with_traceback(trace)))
     return ExitCode.RUN_FAILED
 
 
@@ -140,15 +140,19 @@ def _drop_interrupt_handler(trace: TracebackType | None) -> None:
         trace = trace.tb_next
 
 
-def _open_debugger(trace: TracebackType | None) -> None:
+def _open_debugger(error: BaseException) -> None:
     """It starts in the innermost frame of the user's files."""
+    trace = error.__traceback__
     files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)][::-1]
     is_users = [os.path.isabs(file) and not is_installed(file) for file in files]
     debugger = pdb.Pdb()
     if any(is_users) and not is_users[0]:
         debugger.cmdqueue.append(f"up {is_users.index(True)}")
     debugger.reset()
-    debugger.interaction(None, trace)
+    if sys.version_info >= (3, 13):  # Its command `exceptions` then reaches the causes.
+        debugger.interaction(None, error)
+    else:
+        debugger.interaction(None, trace)
 
 
 def _first_of_group(error: BaseException) -> BaseException:

@@ -5,6 +5,7 @@ import re
 import warnings
 import zipfile
 from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
@@ -17,6 +18,9 @@ _OTHER_FORMATS = {
     "Index/Document.iwa": "a .numbers file",
     "xl/workbook.bin": "an .xlsb file",
 }
+_STRICT = b"purl.oclc.org/ooxml/spreadsheetml/main"
+_NEEDS_CALCULATION = re.compile(rb"""fullCalcOnLoad\s*=\s*["'](?:1|true)""")
+"""Programs that cannot calculate set this, and save 0 for each formula. openpyxl reports it also where it is absent."""
 _FIXED = re.compile(r'(?P<before>(?:"[^"]*"|\\.)*)(?P<whole>0+)(?:\.(?P<part>0+))?(?P<after>%?(?:"[^"]*"|\\.| )*)')
 """A format of numbers such as `000`, `0.0%` or `"S"00`."""
 
@@ -54,7 +58,7 @@ def read_workbook(data: bytes, name: str, sheet: str | None) -> tuple[str, list[
     Raises:
         UsageError: the file cannot be read, or has no such worksheet, or openpyxl is missing.
     """
-    values, formulas = _load(data, name)
+    values, formulas, is_calculated = _load(data, name)
     titles = [each.title for each in formulas.worksheets if each.sheet_state == "visible" and _cells(each)]
     if sheet is None and len(titles) > 1:
         raise BadSheet(f"{name} has the worksheets {', '.join(map(repr, titles))}; choose one with sheet=")
@@ -66,16 +70,17 @@ def read_workbook(data: bytes, name: str, sheet: str | None) -> tuple[str, list[
         return name, []
     if len(values.worksheets) > 1:
         name = f"{name}, worksheet {titles[0]!r}"
-    return name, _rows(values[titles[0]], formulas[titles[0]], name)
+    return name, _rows(values[titles[0]], formulas[titles[0]], name, is_calculated)
 
 
-def _load(data: bytes, name: str) -> tuple[Any, Any]:
-    """The workbook with the saved values of its formulas, and with the formulas."""
+def _load(data: bytes, name: str) -> tuple[Any, Any, bool]:
+    """The workbook with the saved values of its formulas, that with the formulas, and whether it was calculated."""
     remedy = "save it as .xlsx or .csv"
     if data.startswith(_OLD_OFFICE):
         raise BadSheet(f"{name} is an old .xls file, or has a password; {remedy}, without a password")
     try:
-        entries = {each.filename: each.file_size for each in zipfile.ZipFile(io.BytesIO(data)).infolist()}
+        archive = zipfile.ZipFile(io.BytesIO(data))
+        entries = {each.filename: each.file_size for each in archive.infolist()}
         if "xl/workbook.xml" not in entries:
             kind = next((kind for entry, kind in _OTHER_FORMATS.items() if entry in entries), "an archive")
             raise BadSheet(f"{name} is {kind}, which cannot be read as a sheet; {remedy}")
@@ -83,14 +88,20 @@ def _load(data: bytes, name: str) -> tuple[Any, Any]:
             raise BadSheet(
                 f"{name} is too large for a sheet, which may have {_MAX_UNPACKED_BYTES // 10**6} MB unpacked"
             )
+        header = archive.read("xl/workbook.xml")
+        if _STRICT in header:
+            raise BadSheet(f"{name} has the format Strict Open XML; save it as an Excel Workbook (.xlsx) or as .csv")
         from openpyxl import load_workbook
 
         with warnings.catch_warnings(action="ignore"):  # About styles and extensions, which it would not save again.
-            return load_workbook(io.BytesIO(data), data_only=True), load_workbook(io.BytesIO(data))
+            values, formulas = load_workbook(io.BytesIO(data), data_only=True), load_workbook(io.BytesIO(data))
+        return values, formulas, not _NEEDS_CALCULATION.search(header)
     except ImportError:
+        from meshflow.system.extras import install_advice
+
         raise UsageError(
-            f"{name} is a workbook, which needs the package openpyxl; install it (the extra `sheets` of MeshFlow), "
-            "or save the sheet as .csv"
+            f"{name} is a workbook, which needs the package openpyxl; save the sheet as .csv, "
+            f"or {install_advice('sheets')}"
         ) from None
     except BadSheet:
         raise
@@ -103,7 +114,7 @@ def _cells(worksheet: Any) -> list[Any]:
     return [cell for _, cell in sorted(worksheet._cells.items()) if cell.value is not None]
 
 
-def _rows(values: Any, formulas: Any, name: str) -> list[Row]:
+def _rows(values: Any, formulas: Any, name: str, is_calculated: bool) -> list[Row]:
     texts: dict[int, list[str]] = {}
     flaws: dict[int, str] = {}
     for written in _cells(formulas):
@@ -111,7 +122,7 @@ def _rows(values: Any, formulas: Any, name: str) -> list[Row]:
         cell = values.cell(row, written.column)
         cells = texts.setdefault(row, [])
         cells += [""] * (column - len(cells)) + [_text(cell)]
-        if flaw := _flaw(cell):
+        if flaw := _flaw(cell, may_be_placeholder=written.data_type == "f" and not is_calculated):
             cells[-1] = cells[-1] or "?"
             flaws.setdefault(row, f"{place_of(name, row, column)}: {flaw}")
         if values.row_dimensions[row].hidden:
@@ -124,11 +135,13 @@ def _rows(values: Any, formulas: Any, name: str) -> list[Row]:
     return [Row(row, cells + [""] * (width - len(cells)), flaws.get(row, "")) for row, cells in texts.items()]
 
 
-def _flaw(cell: Any) -> str:
+def _flaw(cell: Any, *, may_be_placeholder: bool) -> str:
     if cell.data_type == "e":
         return f"the cell has the error {cell.value}"
     if cell.value is None and cell.data_type == "n":
         return "the formula has no saved value; open the file in a spreadsheet program, and save it"
+    if may_be_placeholder and (not cell.value or cell.value == time()):  # A date format shows 0 as midnight.
+        return "the formula was never calculated; recalculate the file in a spreadsheet program, and save it"
     if cell.data_type == "n" and re.match(r"0+\\?[-/ ]0", cell.number_format):
         return f"the number {cell.value} is shown in the format {cell.number_format}; type it as a text"
     return ""
@@ -156,11 +169,11 @@ def _number(value: float, form: str) -> str:
     """A number as it is shown, but with all its digits."""
     plain = str(value) if isinstance(value, int) else f"{value:.15g}"  # Excel has 15 digits.
     fixed = _FIXED.fullmatch(form)
-    if fixed is None or "e" in plain:
+    if fixed is None or "e+" in plain:  # The last digits of so large a number are lost.
         return plain
     if fixed["after"].startswith("%"):
         plain = f"{value * 100:.15g}"
-    whole, _, part = plain.removeprefix("-").partition(".")
+    whole, _, part = f"{Decimal(plain):f}".removeprefix("-").partition(".")
     digits = f"{whole.zfill(len(fixed['whole']))}.{part.ljust(len(fixed['part'] or ''), '0')}".removesuffix(".")
     sign = "-" if value < 0 else ""
     return re.sub(r'["\\]', "", f"{sign}{fixed['before']}{digits}{fixed['after']}")

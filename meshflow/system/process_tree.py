@@ -11,7 +11,7 @@ import termios
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from meshflow.system.reaper import MARK
@@ -61,9 +61,11 @@ def adopt_orphans() -> None:
 
 def allow_reading_by_peer(channel: socket.socket) -> None:
     """Let the process that has made this pair of sockets, and its programs, read the memory of this one. With Yama, as
-    on Ubuntu, only ancestors may."""
+    on Ubuntu, only ancestors may. Children do not inherit the permission, so each `os.fork` renews it."""
     peer = int.from_bytes(channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _INT_BYTES), sys.byteorder)
-    _libc().prctl(_PR_SET_PTRACER, peer, 0, 0, 0)  # Without Yama it fails, and is not needed.
+    allow = partial(_libc().prctl, _PR_SET_PTRACER, peer, 0, 0, 0)  # Without Yama it fails, and is not needed.
+    allow()
+    os.register_at_fork(after_in_child=allow)
 
 
 def raise_oom_score() -> None:

@@ -34,16 +34,20 @@ def stacks_of(root: int) -> str:
     read. Equal ones are shown once. Empty: no code of the user runs in them."""
     pythons = [pid for pid in tree_of(root) if pid == root or _is_python(pid)][:_MAX_PYTHONS]
     places: dict[str, list[str]] = {}
+    unread: dict[str, str] = {}
     for pid in pythons:
         try:
             threads = _read(pid)
         except OSError as problem:
             if pid == root:
                 return f"its stack cannot be read: {problem}"
+            if _is_python(pid):  # Otherwise it has just ended.
+                unread.setdefault(str(problem), f"the stack of process {pid} cannot be read: {problem}")
             continue
         for place, stack in describe(threads, "" if pid == root else f"process {pid}"):
             places.setdefault(stack, []).append(place)
-    return "\n".join(f"{_title(each)}\n{stack}" for stack, each in islice(places.items(), _MAX_STACKS))
+    shown = [f"{_title(each)}\n{stack}" for stack, each in islice(places.items(), _MAX_STACKS)]
+    return "\n".join([*shown, *unread.values()])
 
 
 def describe(threads: Sequence[Any], process: str = "") -> Iterator[tuple[str, str]]:

@@ -70,6 +70,17 @@ def test_resource_trackers_leave_room_for_workers(monkeypatch: pytest.MonkeyPatc
         assert re.findall(r"/lab/(\d+)", stacks.stacks_of(7)) == ["7", str(os.getpid())]
 
 
+def test_child_that_cannot_be_read_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    def read(pid):
+        if pid != 7:
+            raise OSError("no ptrace")
+        return []
+
+    monkeypatch.setattr(stacks, "tree_of", lambda root: [root, os.getpid()])
+    monkeypatch.setattr(stacks, "_read", read)
+    assert stacks.stacks_of(7) == f"the stack of process {os.getpid()} cannot be read: no ptrace"
+
+
 def test_deep_stack_keeps_both_ends() -> None:
     ((_, stack),) = stacks.describe([thread("MainThread", [*RUNNER, *(f"/{depth}.py" for depth in range(900))])])
     lines = stack.splitlines()
