@@ -126,7 +126,7 @@ EDITABLE := --config-settings editable_mode=compat
 
 # pip compiles what it installs, but not what stays in its place.
 $(VENV)/.plain: setup.cfg pyproject.toml | $(VENV)/bin/python
-	@$(PIP) install -qq -e . $(EDITABLE)
+	@$(call install,-e '.[standard]' $(EDITABLE))
 	@$(BIN)/python -m compileall -q meshflow
 	@touch $@
 

@@ -21,10 +21,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-import dask.config
-from dask._task_spec import Alias, DataNode
-from dask.local import get_async, get_sync
-from dask.utils import key_split
+try:
+    import dask.config
+    from dask._task_spec import Alias, DataNode
+    from dask.local import get_async, get_sync
+    from dask.utils import key_split
+except ModuleNotFoundError as _missing:
+    from meshflow.system.extras import install_advice
+
+    raise ModuleNotFoundError(
+        f"{_missing}; for the extra 'dask', {install_advice('dask')}", name=_missing.name
+    ) from None
 
 from meshflow.client import dask_task
 from meshflow.client.adapters import NamedFunction, serving_members

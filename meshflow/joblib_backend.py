@@ -29,7 +29,14 @@ from functools import partial
 from threading import Condition
 from typing import Any
 
-from joblib.parallel import AutoBatchingMixin, BatchedCalls, ParallelBackendBase, register_parallel_backend
+try:
+    from joblib.parallel import AutoBatchingMixin, BatchedCalls, ParallelBackendBase, register_parallel_backend
+except ModuleNotFoundError as _missing:
+    from meshflow.system.extras import install_advice
+
+    raise ModuleNotFoundError(
+        f"{_missing}; for the extra 'joblib', {install_advice('joblib')}", name=_missing.name
+    ) from None
 
 from meshflow.client.adapters import NamedFunction, serving_members, slot_count
 from meshflow.client.client import Client

@@ -23,9 +23,9 @@ def check_packages() -> None:
     """
     for name in ("prometheus_client", "starlette", "uvicorn"):
         if find_spec(name) is None:
-            raise UsageError(
-                f"the page needs more packages; install MeshFlow with the extra 'web' (no module named {name!r})"
-            )
+            from meshflow.system.extras import install_advice
+
+            raise UsageError(f"the page needs the extra 'web' (no module named {name!r}); {install_advice('web')}")
 
 
 @contextmanager

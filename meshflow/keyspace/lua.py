@@ -45,8 +45,10 @@ class Scripts:
         try:
             from lupa import lua51
         except ImportError:
+            from meshflow.system.extras import install_advice
+
             raise CommandError(
-                "ERR scripts need the package lupa where the node runs; MeshFlow's extra 'redis' brings it"
+                f"ERR scripts need the package lupa where the node runs; there, {install_advice('redis')}"
             ) from None
         self._call = call
         self._null = object()

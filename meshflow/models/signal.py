@@ -166,7 +166,9 @@ def keyspace() -> "Redis":
         raise RequestFailed("signal.redis works in tasks that a node runs")
     missing = [name for name in ("redis", "hiredis", "sortedcontainers", "uvloop") if find_spec(name) is None]
     if missing:
-        raise RequestFailed(f"signal.redis needs {' and '.join(missing)}; MeshFlow's extra 'redis' brings all of it")
+        from meshflow.system.extras import install_advice
+
+        raise RequestFailed(f"signal.redis needs {' and '.join(missing)}; on the node, {install_advice('redis')}")
     from redis import Redis
 
     return Redis(unix_socket_path=path)

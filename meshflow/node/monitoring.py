@@ -21,7 +21,7 @@ from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
-from meshflow.system.extras import is_installed
+from meshflow.system.extras import install_advice, is_installed
 
 
 class Monitoring:
@@ -90,7 +90,9 @@ def _can_export() -> bool:
             f"this node exports no traces: it speaks {PROTOCOL}, and OTEL_EXPORTER_OTLP_PROTOCOL is {protocol!r}"
         )
     elif not is_installed():
-        log_problem("this node exports no traces, although OTEL_* asks for it; install MeshFlow with the extra 'otel'")
+        log_problem(
+            f"this node exports no traces, although OTEL_* asks for it; for the extra 'otel', {install_advice('otel')}"
+        )
     else:
         return True
     return False

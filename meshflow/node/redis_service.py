@@ -141,7 +141,11 @@ class RedisService:
     async def _run_keeper(self, started: asyncio.Future[None] | None) -> None:
         missing = [name for name in ("hiredis", "sortedcontainers", "uvloop") if find_spec(name) is None]
         if missing:
-            raise UsageError(f"Redis clients need {' and '.join(missing)}; MeshFlow's extra 'redis' brings all of it")
+            from meshflow.system.extras import install_advice
+
+            raise UsageError(
+                f"Redis clients need {' and '.join(missing)}; for the extra 'redis', {install_advice('redis')}"
+            )
         listener = self._listener.fileno()
         async with side_process("services.keeper_process", grace_s=_STOP_S, pass_fds=[listener]) as side:
             try:

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.interpreter.misfit import python_for_programs
+from meshflow.notebooks.kernel_session import CANNOT_RUN
+from meshflow.protocol.profile import ACTIVATED
 from meshflow.sources import importer
 from meshflow.system.process_group import Sink, StopSignal, running
 
@@ -63,7 +65,13 @@ class Session:
         python_path = {} if importer.active is None else {"PYTHONPATH": importer.active.python_path}
         env = {**os.environ, **python_path, **self.env}
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:
-            return group.wait(stop)
+            code = group.wait(stop)
+        if code == CANNOT_RUN and ACTIVATED not in os.environ:  # Nothing may be installed into a declared environment.
+            from meshflow.system.extras import install_advice, is_installed
+
+            if not is_installed("notebook"):
+                stderr.feed(f"for the extra 'notebook', on that node {install_advice('notebook')}\n".encode())
+        return code
 
     def run_in_container(
         self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopSignal | None

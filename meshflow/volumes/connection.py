@@ -73,9 +73,12 @@ class Connection:
         except HostKeyRefused as exc:
             raise VolumeFailed(f"volume {volume.name!r} is not opened: {exc}") from None
         except ImportError as exc:
+            from meshflow.system.extras import install_advice
+
+            extra = {"s3": "s3", "sftp": "sftp", "ssh": "sftp"}.get(volume.url.partition(":")[0], "volumes")
             raise VolumeFailed(
-                f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra 'volumes', and for "
-                "s3:// and sftp:// that of the same name"
+                f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra {extra!r}; "
+                f"there, {install_advice(extra)}"
             ) from exc
         except Exception as exc:
             raise self._failure(exc, "opened") from None

@@ -29,6 +29,7 @@ def doctor(
     from meshflow.config.host_lists import hosts_of
     from meshflow.core.findings import listed
     from meshflow.machines.doctor.checkup import Checkup
+    from meshflow.system.extras import install_advice, missing_extras
 
     settings = load_config().settings
     report = Checkup(settings, hosts_of(hosts), folders, sample, python).run()
@@ -42,6 +43,7 @@ def doctor(
                 checked=report.checked,
                 unchecked=[{"name": name, "reason": reason} for name, reason in report.unchecked],
                 routes=[{"node": r.node, "address": r.address, "from": [*r.sources]} for r in report.routes],
+                missing_extras=missing_extras(),
                 findings=listing("findings", found),
             )
         )
@@ -53,6 +55,8 @@ def doctor(
             echo(one_line(f"{route.node} is reached at {route.address} by {listed(route.sources)}"))
         for name, reason in report.unchecked:
             echo(one_line(f"? not checked: {name}: {reason}"))
+        for extra in missing_extras():
+            echo(f"the extra {extra!r} is not installed here; if you need it, {install_advice(extra)}")
         count = len(report.findings)
         checked = listed(report.checked or ["nothing"]) + ("" if report.has_mesh else ", without a mesh")
         echo(one_line(f"checked {checked}: {count or 'no'} finding{'' if count == 1 else 's'}"))

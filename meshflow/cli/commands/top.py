@@ -15,7 +15,9 @@ from meshflow.errors import UsageError
 def top(delay: float) -> None:
     """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""
     if find_spec("textual") is None:
-        raise UsageError("the screen needs another package; install MeshFlow with the extra 'top'")
+        from meshflow.system.extras import install_advice
+
+        raise UsageError(f"the screen needs the extra 'top'; {install_advice('top')}")
     from meshflow.cli.top_screen import MeshStatus, TopScreen
     from meshflow.web import queries
 

@@ -84,9 +84,12 @@ def export(value: Any, form: str, file: BinaryIO) -> None:
                 raise ValueError(f"it is the file {value.key}; choose a name with the same ending")
             _WRITERS[form](value, file)
         except ImportError as problem:
+            from meshflow.system.extras import install_command
+
             missing = problem.name or "pyarrow"  # pandas names no module.
             raise UsageError(
-                f".{form} needs the package {missing}; install it, or choose .csv, .json or .pkl"
+                f".{form} needs the package {missing}; choose .csv, .json or .pkl, "
+                f"or run: {install_command([missing.partition('.')[0]])}"
             ) from None
         except OSError:
             raise

@@ -58,7 +58,11 @@ def unreadable(subject: str, problem: Exception) -> MeshflowError:
     """The error for a value whose unpickling has raised another one."""
     text = f"{subject} cannot be read here: {type(problem).__name__}: {problem}"
     if isinstance(problem, ModuleNotFoundError) and problem.name:
-        text += f"; install {problem.name.partition('.')[0]!r} here, as on the node that has made it"
+        package, is_submodule, _ = problem.name.partition(".")
+        if is_submodule:  # Python names the first part that is missing, so the package itself is there.
+            text += f"; it was made with another version of {package!r}: use that version here, or return plain values"
+        else:
+            text += f"; install {package!r} here, as on the node that has made it"
     return MeshflowError(text)
 
 
