@@ -32,7 +32,7 @@ def measure() -> Report:
     figures = (
         Figure("first node of a mesh", "ms", _node_starts(), "< 300"),
         Figure("meshflow.local(), with a first workflow", "ms", repeat(_local, RUNS)),
-        Figure("meshflow run simple", "ms", repeat(_command("run", "simple"), RUNS), "< 500"),
+        Figure("meshflow run simple", "ms", _runs(), "< 500"),
         Figure("meshflow submit simple --wait", "ms", _submissions(), "< 200"),
         Figure("meshflow --help", "ms", repeat(_command("--help"), RUNS), "< 150"),
         Figure("meshflow version", "ms", repeat(_command("version"), RUNS)),
@@ -93,6 +93,12 @@ def _submissions() -> tuple[float, ...]:
                 return repeat(_command("submit", "simple", "--wait", env=environment), RUNS)
             finally:
                 node.stdin.close()
+
+
+def _runs() -> tuple[float, ...]:
+    with tempfile.TemporaryDirectory() as folder:
+        environment = {**os.environ, "MESHFLOW_RUNTIME_DIR": f"{folder}/run", "MESHFLOW_STATE_DIR": f"{folder}/state"}
+        return repeat(_command("run", "simple", env=environment), RUNS)
 
 
 def _command(*arguments: str, env: Mapping[str, str] | None = None) -> Callable[[], object]:

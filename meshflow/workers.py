@@ -1,15 +1,17 @@
 """Nodes from Python, under Lightflow's names: start a node here, and stop or list the nodes of the mesh."""
 
+import os
 import re
 import socket
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from meshflow.config.amounts import memory_bytes, offered_amounts
 from meshflow.config.config import Config, password_of, smtp_url, store_url
 from meshflow.config.durations import seconds, seconds_of
-from meshflow.errors import StoreUnavailable, UsageError
+from meshflow.errors import MeshflowError, StoreUnavailable, UsageError
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
@@ -49,6 +51,8 @@ def run_node(options: "NodeOptions") -> int:
     from meshflow.node.serve import serve
     from meshflow.node.store_contact import NO_MONGODB_HINT
 
+    with suppress(MeshflowError):  # The node reports the problems of its store.
+        _end_interrupted_runs(options)
     try:
         return serve(options)
     except StoreUnavailable as problem:
@@ -56,6 +60,21 @@ def run_node(options: "NodeOptions") -> int:
             problem.hint = NO_MONGODB_HINT
             problem.add_note(problem.hint)
         raise
+
+
+def _end_interrupted_runs(options: "NodeOptions") -> None:
+    """After a crash of this host, other hosts would see the runs of its `meshflow run` as running."""
+    from meshflow.network.folder import state_path
+    from meshflow.session.history import locks
+    from meshflow.store.location import EMBEDDED_FILE
+
+    state = state_path(options.mesh, os.environ)
+    if locks.has_commands(state) and (options.store_url or (state / EMBEDDED_FILE).exists()):
+        from meshflow.session.history.interrupted import end_runs_of_dead_commands
+        from meshflow.store.open import open_store
+
+        with closing(open_store(options.store_url, state / EMBEDDED_FILE)) as store:
+            end_runs_of_dead_commands(store, locks.lock_folder(state), wait_s=0.0)
 
 
 def full_name(template: str) -> str:

@@ -39,7 +39,8 @@ LAYERS = (
         "flowserv/",
     ),
     *("processes/", "processes/ipc/", "processes/supervisor/", "processes/runner/", "node/", "queue/"),
-    *("views/", "session/", "session/connection/", "session/calls/", "session/runs/", "flows/", "client/"),
+    *("views/", "session/", "session/connection/", "session/history/", "session/calls/", "session/runs/"),
+    *("flows/", "client/"),
     *("workers", "workflows", "executor", "joblib_backend", "dask_get", "pytest_plugin"),
     *("machines/", "keyspace/", "services/", "web/", "testing/", "cli/", "__main__", "__init__", "examples/"),
 )

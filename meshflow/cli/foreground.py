@@ -62,12 +62,12 @@ def follow_here(
         raise
     except WaitTimeout:
         report_result(run, run.view(), path, output)
-        problem = WaitTimeout(
-            f"{run.name} did not end within {timeout_s:g} s and was ended, since the run lives as long as the command; "
-            "where nodes run by themselves it would go on: meshflow node, meshflow submit"
-        )
-        problem.hint = go_on if is_kept else ""
-        raise problem from None
+        if gives_hints:
+            hint(go_on)
+        raise WaitTimeout(
+            f"{run.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as long as the "
+            "command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
+        ) from None
     if gives_hints and state is State.FAILED:
         _show_next_steps("meshflow", run)
     return state

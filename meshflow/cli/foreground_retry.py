@@ -62,7 +62,7 @@ def retry_here(
             if (planned := plan(client)) is None:
                 return 0
             check = None
-            if (submission := planned.submission) is not None:
+            if (submission := planned._submission) is not None:
                 # The script may name new queues or set variables. Then the node is replaced.
                 mesh.start(config, [replace(first, queues=queues_of(submission))])
                 mesh.await_ready()

@@ -138,11 +138,6 @@ class PlannedRetry:
         return tuple(replace(each, why=why) if each.is_edited else each for each in self._plan.again)
 
     @property
-    def submission(self) -> Submission | None:
-        """The current workflow; None: the code of the old run is used."""
-        return self._submission
-
-    @property
     def kept_count(self) -> int:
         """The number of tasks that keep their results."""
         return self._plan.kept_count

@@ -186,7 +186,7 @@ class HistorySettings(Struct):
 
     runs: int = 200
     """The number of runs; 0: no limit."""
-    size: Annotated[int, _BYTES] = 5_000_000_000
+    size: Annotated[int, _BYTES] = 5 * 1024**3
     """The size of these runs and of the results that they have cached; 0: no limit."""
 
 

@@ -154,6 +154,10 @@ class RuntimeFolder:
         with suppress(OSError):
             (self._folder.path / "nodes" / f"{node}.json").unlink()
 
+    def exists(self) -> bool:
+        """Whether the folder was created. Until then, this host has had no node."""
+        return os.path.exists(self._folder.path)
+
     def peers(self) -> list[NodeEntry]:
         """The nodes of this host, beginning with the oldest. Entries of processes that have ended are removed.
 

@@ -47,6 +47,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     temporary = tmp_path / "temporary"
     temporary.mkdir()
     monkeypatch.setenv("TMPDIR", str(temporary))
+    monkeypatch.setenv("MESHFLOW_STATE_DIR", str(tmp_path / "state"))
     monkeypatch.setattr(tempfile, "tempdir", None)
     work = tmp_path / "work"
     work.mkdir()

@@ -193,8 +193,8 @@ def test_status_shows_nodes_and_runs(mesh: RealMesh) -> None:
     assert sorted(node["pid"] for node in nodes["items"]) == sorted([mesh.pid("a"), mesh.pid("b")])
 
 
-def test_run_leaves_nothing_behind(mesh: RealMesh, tmp_path: Path) -> None:
-    """No process, no file, and the mesh that is there is not touched."""
+def test_run_leaves_nothing_but_its_record(mesh: RealMesh, tmp_path: Path) -> None:
+    """No process, and no temporary file."""
     temporary = tmp_path / "temporary"
     temporary.mkdir()
     before = len(mesh.client().runs())
@@ -206,7 +206,7 @@ def test_run_leaves_nothing_behind(mesh: RealMesh, tmp_path: Path) -> None:
     assert "The value is: 5" in result.stdout
     assert list(temporary.iterdir()) == []
     eventually(lambda: not processes_with(f"TMPDIR={temporary}"), "what was killed is gone")
-    assert len(mesh.client().runs()) == before
+    assert len(mesh.client().runs()) == before + 1
 
 
 def test_run_gives_the_exit_code_of_the_run(mesh: RealMesh) -> None:
@@ -214,7 +214,7 @@ def test_run_gives_the_exit_code_of_the_run(mesh: RealMesh) -> None:
     result = mesh.cli("run", "failing")
     assert result.returncode == 3
     assert result.stderr.count("Traceback") == 1, "it is told once"
-    assert result.stderr.splitlines()[-1].endswith("task 't' failed: ValueError: the detector is off")
+    assert result.stderr.splitlines()[-4].endswith("task 't' failed: ValueError: the detector is off")
 
 
 def test_run_timeout_ends_run_and_exits_6(mesh: RealMesh) -> None:

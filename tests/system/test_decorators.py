@@ -177,8 +177,8 @@ def test_documented_examples_run(mesh: RealMesh) -> None:
     told = mesh.cli("run", "mapped_flow", f"folder={mesh.work}")
     assert "summary | 1 42.0" in told.stdout + told.stderr
     mesh.write("hello.py", README)
-    told = mesh.cli("run", "hello")
-    assert "count | 3 words on local" in told.stdout + told.stderr
+    assert "IndexError" in mesh.cli("run", "hello").stderr
+    assert mesh.cli("retry", "position=2").stdout == "needed\n"
 
 
 def test_failed_task_is_retried(mesh: RealMesh, tmp_path: Path) -> None:

@@ -133,6 +133,15 @@ def test_interrupted_run_is_cancelled_and_can_be_retried(host, how):
     assert states(host) == ["completed", "cancelled"]
 
 
+def test_new_node_cancels_the_run_of_a_crashed_command(host):
+    with waiting_run(host) as (_, node):
+        os.kill(node, signal.SIGKILL)
+    eventually(lambda: not is_running(node), "the node has ended")
+    host.start("lab1")
+    host.await_ready()
+    assert [each.state for each in host.client().runs()] == [State.CANCELLED]
+
+
 @pytest.mark.parametrize("release", ["", RELEASE_BEFORE])
 def test_node_and_commands_leave_each_others_work_alone(host, release, tmp_path):
     with using(host, source_of(release, tmp_path) if release else host.environment["PYTHONPATH"]):
@@ -231,3 +240,13 @@ def test_connect_runs_on_that_mesh(host):
     assert ok(host, "--connect", address, "run", "scan").endswith("6.0\n")
     assert runs(host)[0]["owner"]["node"] == "lab1"
     assert "--slots" in host.cli("run", "scan", "--connect", address, "--slots", "2").stderr
+
+
+def test_retry_overrides_one_value_of_a_long_parameter_file(host):
+    host.write("config.json", json.dumps({f"threshold_{number}": number for number in range(600)}))
+    host.write(
+        "sums.py",
+        SCRIPT.partition("@workflow")[0] + "@workflow\ndef sums(config: dict):\n    return total([*config.values()])",
+    )
+    assert ok(host, "run", "sums", "--params", "config=config.json") == "179700\n"
+    assert ok(host, "retry", "config.threshold_0=5") == "179705\n"

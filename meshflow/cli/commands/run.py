@@ -2,7 +2,7 @@
 
 import gc
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,6 @@ from meshflow.session.history import NODE_NAME
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.private_mesh import NodePlan
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
 
@@ -83,14 +82,8 @@ def run(
     """
     from meshflow.session.runs.part import Part
 
-    if output_file is not None and not os.access(output_file.parent, os.W_OK | os.X_OK):
-        raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
     is_remote = has_connect_option()
-    if is_remote and (slots or temporary or any(each not in (None, (), []) for each in resources.values())):
-        raise click.UsageError(
-            "--slots, --memory, --gpus, --offers and --temporary are for a run on this machine; "
-            "leave them out, or leave out --connect"
-        )
+    _check_options(output_file, {"slots": slots, "temporary": temporary or None, **resources} if is_remote else {})
     part = Part.of(only, until, again)
     load = partial(
         load_submission,
@@ -101,8 +94,7 @@ def run(
         may_connect=is_remote,
     )
     if dry_run or adopt:
-        submission = load(load_config())
-        show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        show_plan(load(load_config()), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     with ExitStack() as opened:
         if is_remote:
@@ -110,10 +102,7 @@ def run(
             submission, is_kept = load(config), True
             client = opened.enter_context(open_client(config))
         else:
-            from meshflow.client.private_mesh import NodePlan
-
-            plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
-            client, submission, is_kept = _start_node(opened, plan, workflow, load, is_temporary=temporary)
+            client, submission, is_kept = _start_node(opened, workflow, load, queue, slots, resources, temporary)
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
@@ -131,16 +120,32 @@ def run(
     ctx.exit(exit_code_for_state(state))
 
 
+def _check_options(output_file: Path | None, unusable: Mapping[str, object]) -> None:
+    """Refuse mistakes before any work is done. `unusable` has the options that `--connect` would ignore."""
+    if output_file is not None and not os.access(output_file.parent, os.W_OK | os.X_OK):
+        raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
+    for name, value in unusable.items():
+        if value not in (None, (), []):
+            raise click.UsageError(f"--{name} is for a run on this machine; leave it out, or leave out --connect")
+
+
 def _start_node(
-    opened: ExitStack, plan: "NodePlan", workflow: str, load: "Callable[[Config], Submission]", *, is_temporary: bool
+    opened: ExitStack,
+    workflow: str,
+    load: "Callable[[Config], Submission]",
+    queue: str,
+    slots: int | None,
+    resources: dict[str, object],
+    is_temporary: bool,
 ) -> "tuple[Client, Submission, bool]":
     """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow, and
     whether its run will be kept. `opened` ends the client and the node."""
-    from meshflow.client.private_mesh import PrivateMesh
+    from meshflow.client.private_mesh import NodePlan, PrivateMesh
     from meshflow.protocol.structs import replace
 
     mesh = opened.enter_context(PrivateMesh())
     config = load_config()
+    plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
     if not is_temporary:
         mesh.keep_history(config)
     if profile := _guess_profile(config, workflow):  # The node imports the packages at the same time as the script.

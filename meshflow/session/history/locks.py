@@ -14,7 +14,7 @@ from typing import IO
 
 from meshflow.system.file_systems import network_file_system
 
-FOLDER = "foreground"
+_FOLDER = "foreground"
 """In the state folder of the mesh."""
 
 _NODE_SUFFIX = ".node"
@@ -23,7 +23,12 @@ _POLL_S = 0.02
 
 def lock_folder(state: Path) -> Path:
     """The folder with the locks of this host. Locks on a network disk may be invisible to other hosts."""
-    return state / FOLDER / (socket.gethostname() if network_file_system(state) else "local")
+    return state / _FOLDER / (socket.gethostname() if network_file_system(state) else "local")
+
+
+def has_commands(state: Path) -> bool:
+    """Whether a command of this host is running, or was killed."""
+    return os.path.exists(state / _FOLDER) and bool(CommandLocks.all_in(lock_folder(state)))
 
 
 class CommandLocks:

@@ -75,7 +75,8 @@ def _store_of(config: Config, state: Path) -> str:
     from meshflow.store.open import is_mongo, sqlite_path
 
     url = own_store_url(config, os.environ)
-    if url is None or runtime_folder(config.settings.mesh.name, os.environ).peers():
+    runtime = runtime_folder(config.settings.mesh.name, os.environ)
+    if url is None or (runtime.exists() and runtime.peers()):
         url = _store_of_nodes(config, url)
         if url is None:
             return ""

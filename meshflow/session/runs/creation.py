@@ -19,7 +19,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.catalog import mark_used
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord
-from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
+from meshflow.protocol.requests import CreateRun, Pickled, PutBlob, Refused, Request
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.tracing import current_traceparent
 from meshflow.sources.snapshot import Snapshot
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 _MAX_ARGUMENT_BYTES = 4096
 """For a larger argument, the record of a run contains only a description."""
+
+_MAX_SETTINGS_BYTES = 32 * 1024
+"""The same for a dictionary or an object, which may hold a whole file of `--params`."""
 
 _MAX_INLINE_BYTES = 4 * 1024 * 1024
 """If the blobs are larger than this together, they are sent one by one before their run, to keep messages small."""
@@ -132,7 +135,8 @@ def _abbreviate(value: object) -> object:
     """The form of an argument in the record of a run, which is read for every list of runs. Tasks find the complete
     value in the document."""
     size_bytes = len(wire.encode_value(value))
-    return value if size_bytes <= _MAX_ARGUMENT_BYTES else f"<{type(value).__name__.lower()}, {size_bytes} bytes>"
+    max_bytes = _MAX_SETTINGS_BYTES if isinstance(value, dict | Pickled) else _MAX_ARGUMENT_BYTES
+    return value if size_bytes <= max_bytes else f"<{type(value).__name__.lower()}, {size_bytes} bytes>"
 
 
 @contextmanager

@@ -100,10 +100,10 @@ class Session:
         """The runs of a `meshflow run` that was killed with its node would otherwise seem to be running."""
         with suppress(MeshflowError):  # The next client tries again.
             state = state_path(self.config.settings.mesh.name, os.environ)
-            if os.path.exists(state / locks.FOLDER) and locks.CommandLocks.all_in(folder := locks.lock_folder(state)):
+            if locks.has_commands(state):
                 from meshflow.session.history.interrupted import end_runs_of_dead_commands
 
-                end_runs_of_dead_commands(mesh.writable_store, folder)
+                end_runs_of_dead_commands(mesh.writable_store, locks.lock_folder(state))
 
     @property
     def connections(self) -> Connections:
