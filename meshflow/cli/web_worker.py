@@ -77,7 +77,10 @@ def _document(request: Mapping[str, Any]) -> Document:
     arguments = {name: value if isinstance(value, str) else JsonText(value) for name, value in given}
     if request["action"] == "submit":
         with open_reader() as client:
-            return run_document(client.submit(request["workflow"], arguments).record, client.mesh.node_name)
+            run = client.submit(
+                request["workflow"], arguments, id=request.get("id"), priority=request.get("priority", 0)
+            )
+            return run_document(run.record, client.mesh.node_name)
     with open_reader() as client:
         run = client.run(request["run"])
         match request["action"]:

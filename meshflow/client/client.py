@@ -459,9 +459,16 @@ class PageClient(Client):
         return self._is_closed
 
     def submit(  # type: ignore[override]  # Only names.
-        self, workflow: str, /, arguments: Mapping[str, Any] | None = None, *refused: Never, **options: Never
+        self,
+        workflow: str,
+        /,
+        arguments: Mapping[str, Any] | None = None,
+        *refused: Never,
+        id: str | None = None,
+        priority: int = 0,
+        **options: Never,
     ) -> "PageRun":
-        """Submit a workflow by its name.
+        """Submit a workflow by its name. `id` and `priority` are those of `Client.submit`.
 
         Raises:
             NotFound: the page knows no such workflow.
@@ -470,7 +477,8 @@ class PageClient(Client):
         """
         if refused or options or not isinstance(workflow, str | Path):
             raise UsageError(self._WHY_UNCONNECTED)
-        return self.run(self._page.request("/runs", {"workflow": workflow, "arguments": arguments or {}})["id"])
+        content = {"workflow": workflow, "arguments": arguments or {}, "id": id, "priority": priority}
+        return self.run(self._page.request("/runs", content)["id"])
 
     def run(self, reference: str = LAST) -> "PageRun":
         """The run with this id, the beginning of an id, or the name of its workflow.

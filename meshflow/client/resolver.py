@@ -6,25 +6,22 @@ Invariant: all errors in a workflow or its arguments are found before anything i
 
 import os
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import YamlFile, path_of, read_document
 from meshflow.errors import UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
-from meshflow.models.workflow import Workflow, resolve_arguments
+from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import environments
-from meshflow.packing.relative_paths import rebase_for_retry, relative_path_arguments, working_in
 from meshflow.packing.submission import Submission, pack
-from meshflow.protocol.graph import Submitted
 from meshflow.protocol.structs import Struct
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources.import_guard import check_not_importing, inspecting
-from meshflow.sources.script import current_folder, dotted_name, find_script, is_path, list_scripts
+from meshflow.sources.script import dotted_name, find_script, is_path, list_scripts
 
 if TYPE_CHECKING:  # Most workflows are scripts, which need no flows.
     from meshflow.flows.flow import Flow
@@ -179,11 +176,11 @@ def prepare(
                 )
             case Composition() | Template():
                 _refuse_warm(workflow, warm)
-                packed = pack_file(source, config, arguments, queue)
+                packed = pack_file(source, config, arguments).with_spec(queue=queue)
             case Registered():
                 flow = _fetch_registered(source, connect)
                 _refuse_warm(workflow, warm)
-                packed = _with_spec(flow.pack(arguments), queue=queue)
+                packed = flow.pack(arguments).with_spec(queue=queue)
     if declared.of_run and (packed.has_parts or packed.spec.environment != declared.of_run):
         raise UsageError(f"{str(workflow)!r} is made of flows, whose tasks must name their environments themselves")
     return packed
@@ -243,7 +240,7 @@ def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
             workflow = Workflow.from_function(from_flowserv(with_local_functions(file), executors=volumes))
         case Script(path, dotted):
             workflow = Workflow(clear_data_store=False)
-            workflow.load_file(path, dotted, validate_arguments=False, strict_dag=True)
+            workflow.load_file(path, dotted, config.settings.libraries, validate_arguments=False, strict_dag=True)
         case Function(function):
             workflow = Workflow.from_function(function)
         case Loaded(loaded):
@@ -253,33 +250,18 @@ def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
     return Flow(workflow.name, shipped=ShippedFlow.of(workflow))
 
 
-def pack_file(
-    source: Composition | Template,
-    config: Config,
-    arguments: Mapping[str, Any] | None,
-    queue: str,
-    *,
-    base_folder: str = "",
-    new: Collection[str] = (),
-) -> Submission:
-    """Prepare a run of a YAML file, which waits on `queue`. For a retry, `base_folder` is the folder in which the
-    arguments were typed, except those named in `new`.
+def pack_file(source: Composition | Template, config: Config, arguments: Mapping[str, Any] | None) -> Submission:
+    """Prepare a run of a YAML file.
 
     Raises: as `load_flow` and `pack`.
     """
-    flow, folder = load_flow(source, config), ""
-    if base_folder:
-        arguments, folder = rebase_for_retry(flow.parameters, arguments or {}, new, base_folder)
-    arguments = resolve_arguments(flow.parameters, arguments or {})
-    with working_in(folder):
-        submission = flow.pack(arguments)
-    folder = (folder or current_folder()) if relative_path_arguments(flow.parameters, arguments or {}) else ""
-    submitted = Submitted(os.path.abspath(source.file.path), given=tuple(arguments or ()), folder=folder)
-    return _with_spec(submission, queue=queue, submitted=submitted)
+    return with_path(load_flow(source, config).pack(arguments), os.path.abspath(source.file.path))
 
 
-def _with_spec(submission: Submission, **changes: Any) -> Submission:
-    return replace(submission, spec=replace(submission.spec, **changes))
+def with_path(submission: Submission, path: str) -> Submission:
+    """The submission of a flow, which a retry loads again from this YAML file."""
+    assert submission.spec.submitted is not None
+    return submission.with_spec(submitted=submission.spec.submitted._replace(path=path))
 
 
 def find_registered(client: "Session", name: str, version: int | None) -> "tuple[Registration, Flow | FlowOfFlows]":

@@ -19,11 +19,21 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
 from meshflow.client.program_values import ARGUMENT, differing_values, variables_of
-from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
+from meshflow.client.resolver import (
+    Composition,
+    Script,
+    Template,
+    find_registered,
+    load_flow,
+    load_script,
+    resolve,
+    with_path,
+)
+from meshflow.config.document import path_of
 from meshflow.core.retry.changes import DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
 from meshflow.dependencies.paths import CodeVersion
-from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
+from meshflow.errors import NotRetryable, PeerError, UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.models.datastore import decode
@@ -39,20 +49,25 @@ from meshflow.pickling import pickler
 from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import OTHER_VERSIONS
-from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
+from meshflow.protocol.graph import DagDefinition, FlowOptions, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.records import RunRecord
+from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.data import fetcher, save_data
+from meshflow.session.runs.durable import has_calls
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.placement import placed_like
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
+from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
+    from meshflow.flows.flow import Flow
+    from meshflow.flows.flow_of_flows import FlowOfFlows
+    from meshflow.flows.flow_task import FlowTask
 
 
 _MAX_LISTED = 8
@@ -73,15 +88,17 @@ class PlannedRetry:
         again: str | Sequence[str] = (),
         keep_going: bool = False,
         remake: bool = False,
+        _part: tuple[RunId, str] | None = None,
     ) -> None:
         """Plan the retry of a run with the current workflow. `arguments` replace those of the old run. `same_code`: use
-        the code of the old run. The tasks in `again` run in any case.
+        the code of the old run. The tasks in `again` run in any case. `_part` has the run of flows to which the new
+        run belongs, and the name of its flow.
 
         Raises: as `RunHandle.retry`.
         """
         old = replace(old, keep_going=True) if keep_going else old
         self._client = client
-        self._run = new_run_id(random.SystemRandom())
+        self._run = new_run_id(random.SystemRandom()) if _part is None else flow_run_id(*_part)
         self.note = ""
         """The reason why the code of the old run is used although the user did not ask for it; empty if it is not."""
         self.is_same_code = same_code
@@ -106,12 +123,7 @@ class PlannedRetry:
                         f"run {old.run} cannot run with other arguments: {problem}; submit it again"
                     ) from None
         self._old_run, self._doubts = old.run, reloader.doubts
-        inspector, current = None, self._submission
-        if current is not None:
-            code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
-            inspector = Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context)
-        elif not same_code:
-            inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
+        inspector = None if same_code else _inspector(client, self._submission)
         forced = [again] if isinstance(again, str) else list(again)
         if remake:
             forced.append(OTHER_VERSIONS)
@@ -121,7 +133,10 @@ class PlannedRetry:
             revision=revision,
             inspector=inspector,
             forced=forced,
+            part_of=None if _part is None else _part[0],
         )
+        self._old, self._forced, self._ignores_changes = old, forced, same_code
+        self._changed_arguments = () if revision is None else tuple(revision.changed)
         self._plan: Plan = perform_steps(client.mesh, self._retry.plan())
         self.other_versions: Sequence[str] = self._plan.other_versions
         """The packages and programs with which kept results were made, if other versions would run now."""
@@ -152,10 +167,49 @@ class PlannedRetry:
         if self._submission is not None:
             save_code(self._client, self._submission)
             save_data(self._client.mesh, self._run, self._submission.data, self._old_run)
-        with run_id_in_errors(self._run):
-            record = perform_steps(self._client.mesh, self._retry.steps())
+        # The task of a flow finds the run of its flow if that exists, and otherwise starts the flow as a whole.
+        parts = [each.start() for each in self._plan_parts()] if self._old.has_parts else []
+        try:
+            with run_id_in_errors(self._run):
+                record = perform_steps(self._client.mesh, self._retry.steps())
+        except NotRetryable:
+            for part in parts:
+                part.cancel("the run of flows could not be retried")
+            raise
         self._client.mesh.hint(RunOpen(self._run))
         return RunHandle(self._client, record)
+
+    def _plan_parts(self) -> list["PlannedRetry"]:
+        """The retries of the unfinished flows that can keep results."""
+        repeated, plans = {each.task for each in self._plan.again}, []
+        try:
+            before = _flow_tasks(self._client, self._old)
+            now = before if self._submission is None else _flow_tasks(self._client, self._old, self._submission)
+        except _CannotReload:
+            return []
+        for name, part in RunHandle(self._client, self._old).flows():
+            if part.record.state is State.COMPLETED or name in self._forced or name not in now or name not in repeated:
+                continue
+            if OTHER_VERSIONS in self._forced or not now[name].continues(
+                before[name], repeated, self._changed_arguments
+            ):
+                continue
+            with suppress(NotRetryable, WorkflowError, UsageError):  # The task of the flow will report an error.
+                plan = PlannedRetry(
+                    self._client,
+                    part.record,
+                    same_code=self._ignores_changes,
+                    rerun_at_most_once=True,
+                    _part=(self._run, name),
+                )
+                if self.is_same_code:
+                    has_same_code = plan.is_same_code
+                else:
+                    snapshot = plan._submission.snapshot if plan._submission else None
+                    has_same_code = snapshot is not None and snapshot.name == now[name].snapshot
+                if has_same_code:
+                    plans.append(plan)
+        return plans
 
     def document(self) -> dict[str, object]:
         """The plan as a document for programs."""
@@ -185,6 +239,65 @@ class PlannedRetry:
         return "\n".join((f"{code}{summary}{self.kept_count}{elements}", *self.doubts))
 
 
+def _flow_tasks(client: "Client", run: RunRecord, current: Submission | None = None) -> "dict[str, FlowTask]":
+    """The tasks of a run of flows by name, or those of its `current` version.
+
+    Raises:
+        _CannotReload: they cannot be loaded here.
+    """
+    from meshflow.flows.flow_task import FlowTask
+
+    try:
+        if current is None:
+            stored = [
+                client.ask(GetBlob(run.run, f"dag/{name}")) for name in getattr(_spec_of(client, run), "dags", ())
+            ]
+            dags = [wire.decode(DagDefinition, data) for data in stored if isinstance(data, bytes)]
+        else:
+            dags = [*current.dags.values()]
+        with fetched_by(fetcher(client, run.run) if current is None else lambda key, _: current.data[key]):
+            return {task.name: task for dag in dags for task in tasks_of(dag) if isinstance(task, FlowTask)}
+    except (PeerError, WorkflowImportError) as problem:
+        raise _CannotReload(str(problem)) from None
+
+
+def _spec_of(client: "Client", run: RunRecord) -> WorkflowSpec | None:
+    data = client.ask(GetBlob(run.run, "workflow"))
+    try:
+        return wire.decode(WorkflowSpec, data) if isinstance(data, bytes) else None
+    except PeerError:
+        return None  # The retry will report the error.
+
+
+def _inspector(client: "Client", current: Submission | None) -> Inspector:
+    if current is None:
+        return Inspector(client, None, partial(_subrun_stale_reason, client))
+    code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
+    return Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context)
+
+
+def _revision(
+    client: "Client",
+    old: RunRecord,
+    submission: Submission,
+    run: RunId,
+    changes: Iterable[str],
+) -> Revision:
+    """The submission as the new version of `old`. The arguments named in `changes` count as changed in any case."""
+    record, requests = creation_requests(submission, run, time.time())
+    *preceding, create = requests
+    assert isinstance(create, CreateRun), create
+    stored: list[Request] = [*preceding, *(PutBlob(run, key, data) for key, data in create.blobs.items())]
+    before, overridden = old.arguments, [name.partition(".")[0] for name in changes]
+    changed = {
+        name: value
+        for name, value in submission.arguments.items()
+        if name not in before or before[name] != record.arguments[name] or name in overridden
+    }
+    is_gone = isinstance(client.ask(GetField(old.run, "meta", "")), Refused)
+    return Revision(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
+
+
 class _CannotReload(Exception):
     """The workflow cannot be loaded again. The text contains the reason."""
 
@@ -210,6 +323,9 @@ class _Reloader:
             _CannotReload: the origin of the workflow is unknown, or no longer exists.
             WorkflowError, WorkflowArgumentError: the current workflow or its arguments have an error.
         """
+        spec = self._old_spec = _spec_of(self._client, self._old)
+        if spec and spec.dags == (DAG_NAME,) and not changes and has_calls(RunHandle(self._client, self._old).view()):
+            return self._revision_of_calls(spec)
         submitted = self._submitted()
         with fetched_by(fetcher(self._client, self._old.run)):
             given = {name: self._argument(name) for name in submitted.given if name not in changes} | dict(changes)
@@ -222,18 +338,16 @@ class _Reloader:
         self.other_python = submitted.python if submitted.python != now.python else ""
         if submitted.path and not self._old.source:
             self._compare_with_program(submission, changes)
-        record, requests = creation_requests(submission, self._new, time.time())
-        *preceding, create = requests
-        assert isinstance(create, CreateRun), create
-        stored: list[Request] = [*preceding, *(PutBlob(self._new, key, data) for key, data in create.blobs.items())]
-        before, overridden = self._old.arguments, [name.partition(".")[0] for name in changes]
-        changed = {
-            name: value
-            for name, value in submission.arguments.items()
-            if name not in before or before[name] != record.arguments[name] or name in overridden
-        }
-        is_gone = isinstance(self._client.ask(GetField(self._old.run, "meta", "")), Refused)
-        return Revision(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
+        return _revision(self._client, self._old, submission, self._new, changes)
+
+    def _revision_of_calls(self, spec: WorkflowSpec) -> Revision:
+        from meshflow.client.edited_calls import with_edited_modules
+
+        self.submission = with_edited_modules(self._client, self._old, spec)
+        if self.submission is None:
+            raise _CannotReload("no module of its calls has changed, and their program is not loaded again")
+        self.doubts = ("The functions of the program itself, and computed values in modules, are those of the run.",)
+        return replace(_revision(self._client, self._old, self.submission, self._new, ()), needs_old_data=True)
 
     def _compare_with_program(self, submission: Submission, changes: Mapping[str, Any]) -> None:
         """Name the values that differ from those of the program that has submitted the old run.
@@ -262,12 +376,7 @@ class _Reloader:
             )
 
     def _submitted(self) -> Submitted:
-        data = self._client.ask(GetBlob(self._old.run, "workflow"))
-        try:
-            spec = wire.decode(WorkflowSpec, data) if isinstance(data, bytes) else None
-        except PeerError:
-            spec = None  # The retry will report the error.
-        self._old_spec = spec
+        spec = self._old_spec
         submitted = None if spec is None else spec.submitted or self._infer_submitted(spec)
         if spec is None or submitted is None:
             raise _CannotReload("the run does not contain the place of its workflow file")
@@ -301,6 +410,10 @@ class _Reloader:
 
     def _pack(self, submitted: Submitted, given: Mapping[str, Any], changes: Mapping[str, Any]) -> Submission:
         config, queue = self._client.config, self._old.queue
+        if self._old_spec and (options := self._old_spec.flow) and not path_of(submitted.path):
+            packed = self._pack_current_flow(options, submitted, given, changes)
+            options = (packed.spec.flow or options)._replace(registered=options.registered)
+            return packed.with_spec(name=self._old.name, queue=queue, flow=options)
         if not submitted.path:
             defined = [each for each in vars(sys.modules["__main__"]).values() if isinstance(each, WorkflowFunction)]
             found = [each for each in defined if each.name == submitted.function]
@@ -312,8 +425,13 @@ class _Reloader:
             raise _CannotReload(f"{submitted.path} is gone")
         source = resolve(Path(submitted.path), config)
         if isinstance(source, Composition | Template):
-            with working_in(self._cwd):
-                return pack_file(source, config, given, queue, base_folder=submitted.folder, new=changes)
+            packed = self._repack_flow(load_flow(source, config), given, changes, submitted.folder)
+            return with_path(packed, submitted.path).with_spec(queue=queue)
+        workflow = self._load_script(submitted, given, changes)
+        return self._repack(workflow, given, changes, submitted.folder, self._program_code())
+
+    def _load_script(self, submitted: Submitted, given: Mapping[str, Any], changes: Mapping[str, Any]) -> Workflow:
+        config, queue = self._client.config, self._old.queue
         script = Script(Path(submitted.path), submitted.module if "." in submitted.module else "")
         workflow = load_script(script, config, given, queue=queue, keep_data=self._keeps_data)
         if submitted.function:
@@ -324,7 +442,56 @@ class _Reloader:
             name for name in resolve_arguments(workflow.parameters, given, has_dags=True) if name not in submitted.given
         ]
         workflow.parameters.check_known(new, f"workflow {workflow.name!r}")
-        return self._repack(workflow, given, changes, submitted.folder, self._program_code())
+        return workflow
+
+    def _pack_current_flow(
+        self, options: FlowOptions, submitted: Submitted, given: Mapping[str, Any], changes: Mapping[str, Any]
+    ) -> Submission:
+        """The version of a flow that was registered since the old run, or else what its scripts define now."""
+        from meshflow.flows.flow_workflow import FlowWorkflow
+
+        if flow := self._registered_since(options) or self._reloaded_flows():
+            return self._repack_flow(flow, given, changes, submitted.folder, options.queue)
+        if Path(submitted.path).is_file():
+            workflow = FlowWorkflow(self._load_script(submitted, given, changes), options)
+            return self._repack(workflow, given, changes, submitted.folder)
+        reason = f"{submitted.path} is gone" if submitted.path else "the files of its flow are unknown or gone"
+        is_registered = options.registered and self._old.part_of is None
+        advice = f"register {options.registered!r} again, and then retry" if is_registered else "submit it again"
+        raise _CannotReload(f"{reason}; to run other code, {advice}")
+
+    def _registered_since(self, options: FlowOptions) -> "Flow | FlowOfFlows | None":
+        from meshflow.flows.registry import registrations
+
+        found = registrations(self._client, options.registered) if options.registered and not self._old.part_of else []
+        if not found or found[-1].registered_at.timestamp() <= self._old.created_at:
+            return None
+        self.doubts = (f"The code is that of {found[-1]}, which was registered after the run.",)
+        return find_registered(self._client, found[-1].name, found[-1].version)[1]
+
+    def _reloaded_flows(self) -> "FlowOfFlows | None":
+        from meshflow.flows.flow_of_flows import reload_flows
+
+        if not self._old.has_parts or self._old_spec is None:
+            return None
+        tasks = _flow_tasks(self._client, self._old)
+        return reload_flows(self._old_spec.dags[0], [*tasks.values()], self._client.config)
+
+    def _repack_flow(
+        self,
+        flow: "Flow | FlowOfFlows",
+        given: Mapping[str, Any],
+        changes: Mapping[str, Any],
+        folder: str,
+        queue: str = "task",
+    ) -> Submission:
+        """As `_repack`. `queue` is for the tasks of a flow without labels."""
+        from meshflow.flows.running import FlowRunConfig
+
+        with working_in(self._cwd):
+            given, folder = rebase_for_retry(flow.parameters, given, changes, folder)
+        with working_in(folder or self._cwd):
+            return flow.pack(given, FlowRunConfig(labels=() if queue == "task" else (queue,)))
 
     def _program_code(self) -> submissions.CodeSource | None:
         """The variables and settings of the program that has submitted the old run. Loading its file does not repeat
@@ -405,7 +572,7 @@ def _files(task: BaseTask) -> Iterator[str]:
 
 
 def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str]) -> None:
-    """A flow runs again as a whole, so none of its tasks with `at_most_once` may have run."""
+    """A flow may run again as a whole, so none of its tasks with `at_most_once` may have run."""
     runs = [old]
     with suppress(NotFound):
         while runs[-1].retry_of is not None:

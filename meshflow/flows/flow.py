@@ -89,7 +89,13 @@ class Flow:
         if self.project_name is not None:
             folders = [*(folder / self.project_name for folder in folders), *folders]
         workflow = Workflow(clear_data_store=False)
-        workflow.load(self.name, validate_arguments=False, strict_dag=True, directories=folders)
+        workflow.load(
+            self.name,
+            validate_arguments=False,
+            strict_dag=True,
+            directories=folders,
+            libraries=config.settings.libraries,
+        )
         return workflow
 
     def ship(self, config: Config | None = None) -> ShippedFlow:
@@ -127,7 +133,7 @@ class Flow:
         if found.is_composed:
             raise FlowInvalid(f"{found} is a flow of flows; get it by FlowOfFlows.registered")
         description, flows = load_registered(client, found)
-        return replace(cls.read(description), shipped=flows[name])
+        return replace(cls.read(description), shipped=replace(flows[name], registered=name))
 
     def pack(
         self,
@@ -153,7 +159,7 @@ class Flow:
         submission = replace(shipped, queue=queue).pack(given)
         if run_options.run_name is None:
             return submission
-        return replace(submission, spec=replace(submission.spec, name=run_options.run_name))
+        return submission.with_spec(name=run_options.run_name)
 
     def run(
         self,

@@ -32,6 +32,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.workflow import require_arguments, resolve_arguments
 from meshflow.packing.relative_paths import relative_path_arguments
 from meshflow.packing.submission import Submission, pack_dag
+from meshflow.protocol.graph import FlowOptions, Submitted
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session, given_config
 from meshflow.sources.script import current_folder
@@ -41,6 +42,9 @@ _KEYS = ("name", "project_name", "composing_flows", "labels", "image", "env")
 
 class FlowOfFlows:
     """Several flows, and the values that they pass to each other."""
+
+    _registered = ""
+    """As in `FlowOptions`."""
 
     def __init__(
         self,
@@ -144,7 +148,9 @@ class FlowOfFlows:
             raise FlowInvalid(f"{found} is a single flow; get it by Flow.registered")
         description, shipped = load_registered(client, found)
         flows = [replace(Flow.read(each), shipped=shipped[each["name"]]) for each in description["composing_flows"]]
-        return cls.from_yaml({**description, "composing_flows": flows}, config=client.config)
+        composed = cls.from_yaml({**description, "composing_flows": flows}, config=client.config)
+        composed._registered = name
+        return composed
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, FlowOfFlows) and self.as_dict() == other.as_dict()
@@ -193,8 +199,10 @@ class FlowOfFlows:
         dag = Dag(self.name)
         dag.define(successors)
         folder = current_folder() if relative_path_arguments(options, given) else ""  # Its tasks pack the flows there.
-        packed = pack_dag(run_options.run_name or self.name, dag, folder=folder)
-        return replace(packed, arguments=native, has_parts=True, part_queues=self.queues)
+        packed = pack_dag(run_options.run_name or self.name, dag, folder=folder, arguments=native)
+        submitted = Submitted("", given=tuple(given), folder=folder)
+        packed = packed.with_spec(submitted=submitted, flow=FlowOptions(registered=self._registered))
+        return replace(packed, has_parts=True, part_queues=self.queues)
 
     def _check_known(self, given: Mapping[str, Any], options: Parameters) -> None:
         known = [option.name for option in options]
@@ -259,6 +267,30 @@ class FlowOfFlows:
             names = dict.fromkeys(name for flow in flows.values() for name in task_names(flow.view()))
             raise TaskNotInFlowError(self.name, self.project_name, task_name, tuple(names))
         return values[0] if len(values) == 1 else values
+
+
+def reload_flows(name: str, tasks: Sequence[FlowTask], config: Config) -> FlowOfFlows | None:
+    """The flow of flows that has these tasks, with the current versions of the scripts that still exist; None: no
+    script exists. Raises as `FlowOfFlows`."""
+    parts = [(task._step, task._flow) for task in tasks]
+    current = {step.flow: old.reloaded(config.settings.libraries) for step, old in parts}
+    if not any(current.values()):
+        return None
+    mappings = [each for step, _ in parts for each in step.mapped.values() if each.parent_project_name]
+    projects = {each.parent_flow_name: each.parent_project_name for each in mappings}
+    flows = [
+        Flow(
+            step.flow,
+            projects.get(step.flow),
+            step.mapped,
+            step.parents,
+            (old.queue,),
+            old.config,
+            current[step.flow] or old,
+        )
+        for step, old in parts
+    ]
+    return FlowOfFlows(name, flows, config=config)
 
 
 def _with_search_folder(folder: Path, config: Config) -> Config:

@@ -15,7 +15,7 @@ poll only while a flow has failed and others continue.
 import os
 import select
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from threading import Thread
@@ -45,7 +45,8 @@ from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import GetBlob, LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.connection.task_slot import released_slot
-from meshflow.session.runs.creation import creation_requests
+from meshflow.session.runs.creation import creation_requests, save_code
+from meshflow.session.runs.data import save_data
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.placement import placed_like
 from meshflow.session.runs.session import Session
@@ -87,7 +88,23 @@ class FlowTask(BaseTask):
             for name, dag in self._flow.dags.items()
         }
         options = [(option.name, option.default, option.type) for option in self._flow.parameters]
-        return {"step": self._step, "dags": dags, "options": options, "config": self._flow.config}
+        parts: dict[str, object] = {"step": self._step, "dags": dags, "options": options, "config": self._flow.config}
+        if (frozen := self._flow.frozen) and (modules := [*frozen.fingerprint_parts()]):
+            parts["modules"] = modules
+        return parts
+
+    def continues(self, earlier: "FlowTask", repeated: Collection[str], changed: Collection[str]) -> bool:
+        """Whether the flow gets the same inputs and options as with the `earlier` task, in a retry that runs the flows
+        in `repeated` again, with other values for the arguments in `changed`."""
+        old, new = ((each._step, each._flow.config, each._flow.queue) for each in (earlier, self))
+        has_new_parent = any(name in repeated for name in self._step.parents)
+        return old == new and not has_new_parent and not any(name in changed for name in self._step.exposed.values())
+
+    @property
+    def snapshot(self) -> str:
+        """The name of the snapshot from which the flow imports; empty: it has none."""
+        frozen = self._flow.frozen
+        return frozen.snapshot.name if frozen and frozen.snapshot else ""
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
@@ -176,6 +193,8 @@ def submit_part(client: Session, submission: Submission, run: RunId, parent_run:
     """
     if isinstance(stored := client.ask(GetBlob(parent_run, "workflow")), bytes):
         submission = placed_like(submission, wire.decode(WorkflowSpec, stored), client.mesh)
+    save_code(client, submission)
+    save_data(client.mesh, run, submission.data)
     record, requests = creation_requests(submission, run, time.time(), part_of=parent_run)
     for request in requests:
         if isinstance(answer := client.ask(request), Refused):

@@ -1,6 +1,6 @@
 """Registered flows in the store of the mesh. Each has a name and a version, and runs without its files.
 
-A version is an entry of `protocol/catalog.py`, with a blob for its content.
+A version is an entry of `protocol/catalog.py`, with one blob for its content and one for its frozen scripts.
 
 Invariants:
 1. The versions of a name are 1, 2, 3 and so on. The id of an entry is computed from name and version, and the store
@@ -68,6 +68,8 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
     name = str(description["name"])
     key = digest_of([description, *(part for flow in flows.values() for part in flow.fingerprint_parts())])
     data = pickler.dumps((description, {flow: shipped.plain() for flow, shipped in flows.items()}))
+    scripts = pickler.dump_simple({flow: shipped.script for flow, shipped in flows.items()})
+    blobs = {_blob_key(key): data, _scripts_key(key): scripts}
     while True:
         versions = FLOWS.read(client.ask(FLOWS.all(name)))
         for each in versions:
@@ -76,9 +78,7 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
         new = FlowVersion(len(versions) + 1, key, _PYTHON, "composing_flows" in description)
         # Each content has its own key, because MongoDB stores blobs before their record, perhaps for two clients at
         # once.
-        answer = client.ask(
-            FLOWS.put(_entry_id(name, new.version), name, new, time.time(), blobs={_blob_key(key): data})
-        )
+        answer = client.ask(FLOWS.put(_entry_id(name, new.version), name, new, time.time(), blobs=blobs))
         if isinstance(answer, Refused):
             raise UsageError(f"flow {name!r} cannot be registered: {answer.reason}")
 
@@ -143,12 +143,16 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
         raise RegisteredFlowUnreadable(
             f"flow {registration} was registered from Python {registration.python}, and this is {_PYTHON}; {advice}"
         )
-    data = client.ask(GetBlob(_entry_id(registration.name, registration.version), _blob_key(registration.content)))
+    entry = _entry_id(registration.name, registration.version)
+    scripts, data = (client.ask(GetBlob(entry, key(registration.content))) for key in (_scripts_key, _blob_key))
     if not isinstance(data, bytes):
         raise RegisteredFlowUnreadable(f"the content of flow {registration} is gone from the store; {advice}")
     try:
         description, flows = pickler.loads(data)
-        return description, {name: ShippedFlow.from_plain(name, plain) for name, plain in flows.items()}
+        frozen = pickler.loads(scripts) if isinstance(scripts, bytes) else {}
+        return description, {
+            name: ShippedFlow.from_plain(name, plain, frozen.get(name, b"")) for name, plain in flows.items()
+        }
     except Exception as exc:  # It may import missing modules.
         raise RegisteredFlowUnreadable(
             f"flow {registration} cannot be loaded here: {pickler.format_error(exc)}; "
@@ -158,6 +162,10 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
 
 def _blob_key(content: str) -> str:
     return f"value/{content}"
+
+
+def _scripts_key(content: str) -> str:
+    return f"value/{content}-scripts"
 
 
 def _entry_id(name: str, version: int) -> RunId:

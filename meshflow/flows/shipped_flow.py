@@ -1,53 +1,71 @@
 """The packed workflow of a flow. It is sent with the run of flows that will start it, and saved in the store.
 
-Its dags are packed when the flows are combined, so nodes need none of its files. The dag of a decorated function
-depends on the arguments, which may be known only after the end of earlier flows. So the function itself is sent, and
-called in the task that starts the flow. It has with it what its script has set, as a packed dag has in its bundles.
+Runs are made by `packing.submission.pack`, from the frozen script of the flow. A flow also has its dags *by value*,
+with all their modules inside. Versions up to 0.3.0 know only this form, a template has no other, and content keys are
+computed from it.
 """
 
 import copy
+import logging
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, Self
 
+from meshflow.errors import PickleFailed, WorkflowImportError
+from meshflow.fingerprints.digest import digest_of
 from meshflow.flows.flow_config import FlowConfig
+from meshflow.flows.flow_workflow import DEFAULT_QUEUE, FlowWorkflow
 from meshflow.flows.outline import Outline
 from meshflow.interpreter import process_environment
-from meshflow.interpreter.process_environment import package_variables
 from meshflow.models.dag import Dag
-from meshflow.models.datastore import encode
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.task import BaseTask
-from meshflow.models.workflow import Workflow, require_arguments
+from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import ScriptState, WorkflowFunction
 from meshflow.moved import former_names
+from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, Bundle, pack_tasks
-from meshflow.packing.relative_paths import relative_path_arguments
-from meshflow.packing.submission import MAX_TASK_BYTES, CodeSource, Recipe, Submission, pack_dag
+from meshflow.packing.frozen_script import FrozenScript, without_package_variables
+from meshflow.packing.relative_paths import working_in
+from meshflow.packing.submission import MAX_TASK_BYTES, CodeSource, Recipe, Submission, pack, pack_dag
 from meshflow.pickling import pickler
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
-from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
+from meshflow.protocol.graph import DagDefinition, DagSpec, FlowOptions, Submitted, TaskSpec
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.sources import program
-from meshflow.sources.script import current_folder
 
-_DEFAULT_QUEUE = "task"
 _DIGESTED_FIELDS = TaskSpec._fields.index("follows") + 1
+
+_log = logging.getLogger(__name__)
+
+
+class DagDigest(str):
+    """Stands for a dag whose modules cannot be pickled. Versions that would need the dag by value lack this class, and
+    so cannot load the flow."""
+
+    __slots__ = ()
 
 
 @former_names(told="fingerprint_parts")
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class ShippedFlow:
     """Everything that a run of the flow needs, except its arguments."""
 
     name: str
-    dags: dict[str, DagDefinition | WorkflowFunction[...]]
+    dags: dict[str, DagDefinition | WorkflowFunction[...] | DagDigest]
     parameters: Parameters
-    queue: str = _DEFAULT_QUEUE
+    queue: str = DEFAULT_QUEUE
     """The queue for tasks that name no other."""
     config: FlowConfig = field(default_factory=FlowConfig)
     """The configuration for all tasks of the flow."""
+    script: bytes = field(default=b"", repr=False)
+    """The pickled `FrozenScript`; empty: there are only the dags by value."""
+    registered: str = ""
+    """As in `FlowOptions`."""
 
     @classmethod
     def of(cls, workflow: Workflow) -> Self:
@@ -55,17 +73,29 @@ class ShippedFlow:
 
         Raises: as `pack_dag`.
         """
-        state = _script_state(workflow)
-        dags = {
-            name: _with_state(dag, state)
-            if isinstance(dag, WorkflowFunction)
-            else _pack_definition(workflow.name, dag, state)
-            for name, dag in workflow.definitions.items()
-        }
-        return cls(workflow.name, dags, workflow.parameters)
+        state, declared = _script_state(workflow), environments.chosen()
+        with environments.packing_with(declared):
+            dags = {name: _by_value(workflow, dag, state) for name, dag in workflow.definitions.items()}
+        script = b"" if workflow.script is None else pickler.dump_simple(FrozenScript.of(workflow, declared.locks))
+        return cls(workflow.name, dags, workflow.parameters, script=script)
+
+    @property
+    def frozen(self) -> FrozenScript | None:
+        """The script of the flow; None: there are only the dags by value."""
+        return pickler.loads(self.script) if self.script else None
+
+    def reloaded(self, libraries: Sequence[str]) -> "ShippedFlow | None":
+        """The flow as its script defines it now; None: there is no such file. Raises as `Workflow.load` and `of`."""
+        frozen = self.frozen
+        if frozen is None or not os.path.isfile(frozen.path):
+            return None
+        workflow = Workflow(clear_data_store=False)
+        with working_in(frozen.loaded_in):
+            workflow.load_file(Path(frozen.path), frozen.dotted, libraries, validate_arguments=False, strict_dag=True)
+            return ShippedFlow.of(workflow)
 
     @classmethod
-    def from_plain(cls, name: str, plain: tuple[Any, ...]) -> Self:
+    def from_plain(cls, name: str, plain: tuple[Any, ...], script: bytes = b"") -> Self:
         """The flow with this name whose plain form is `plain`."""
         options, dags = plain
         found = {
@@ -74,10 +104,10 @@ class ShippedFlow:
         }
         functions = [dag for dag in found.values() if isinstance(dag, WorkflowFunction)]
         own = {option.name: option for function in functions for option in function.parameters}  # They know more.
-        return cls(name, found, Parameters(own.get(option[0]) or Option(*option) for option in options))
+        return cls(name, found, Parameters(own.get(option[0]) or Option(*option) for option in options), script=script)
 
     def plain(self) -> tuple[Any, ...]:
-        """The flow without its name, queue and config, in a form that later versions of MeshFlow can read."""
+        """The flow without its name, queue, config and script, in a form that later versions of MeshFlow can read."""
         options = [(option.name, option.default, option.help, option.type) for option in self.parameters]
         dags = {name: wire.encode(dag) if isinstance(dag, DagDefinition) else dag for name, dag in self.dags.items()}
         return options, dags
@@ -86,8 +116,10 @@ class ShippedFlow:
         """Everything that affects the results of the flow, for `digest_of`. Packed tasks are unpacked for this,
         because their bytes may differ between processes."""
         yield [(option.name, option.default, option.help, option.type) for option in self.parameters]
+        if frozen := self.frozen:
+            yield from frozen.fingerprint_parts()
         for dag in self.dags.values():
-            if isinstance(dag, WorkflowFunction):
+            if not isinstance(dag, DagDefinition):
                 yield dag
                 continue
             spec, tasks = dag.spec, tuple(map(_digested, dag.spec.tasks))
@@ -108,6 +140,9 @@ class ShippedFlow:
             if isinstance(dag, DagDefinition):
                 named: Sequence[TaskSpec | BaseTask] = dag.spec.tasks
                 queues[dag.spec.queue] = None
+            elif isinstance(dag, DagDigest):
+                is_complete = False
+                continue
             else:
                 try:
                     with process_environment.with_variables(dag._script_state[0]):
@@ -123,39 +158,61 @@ class ShippedFlow:
         """Prepare a run for submission. `arguments` are converted to the types of the parameters; `mapped` values,
         which come from other flows, are not changed.
 
-        Raises:
-            WorkflowArgumentError: an argument is missing or cannot be converted.
-            DataStoreValueError, PickleFailed: a value cannot be pickled.
-            Any exception of a decorated function.
+        Raises: as `packing.submission.pack` and `FrozenScript.restore`.
         """
-        require_arguments(self.name, self.parameters, {**arguments, **(mapped or {})})
-        values = {**self.parameters.consolidate(arguments), **(mapped or {})}
-        folder = current_folder() if relative_path_arguments(self.parameters, arguments) else ""
-        dags = {name: self._definition(dag, values, folder) for name, dag in self.dags.items()}
-        spec = WorkflowSpec(
-            name=self.name,
-            queue="workflow",
-            dags=tuple(dags),
-            autostart=tuple(name for name, dag in dags.items() if dag.spec.autostart),
-            dag_queues=tuple(dag.spec.queue for dag in dags.values()),
-            clear_data_store=False,
+        given = {**arguments, **(mapped or {})}
+        options = FlowOptions(
+            self.queue, self.config.image, (*self.config.env.items(),), (*(mapped or ()),), self.registered
         )
-        document = {**self.parameters.document(arguments), **(mapped or {})}
-        native = {name: encode(value, name) for name, value in document.items()}
-        has_functions = any(isinstance(dag, WorkflowFunction) for dag in self.dags.values())
-        return Submission(spec, dags, native, recipe=Recipe(self, arguments) if has_functions else None)
+        packed = self._pack_script(given, options) or self._pack_by_value(given, options)
+        is_constant = all(isinstance(dag, DagDefinition) for dag in self.dags.values())
+        return replace(packed, recipe=None if is_constant else Recipe(self, arguments))
 
-    def _definition(
-        self, dag: DagDefinition | WorkflowFunction[...], values: Mapping[str, Any], folder: str
-    ) -> DagDefinition:
-        if isinstance(dag, WorkflowFunction):
-            make: Callable[..., Dag] = dag
-            with process_environment.with_variables(dag._script_state[0]):
-                made = make(**{each.name: values[each.name] for each in dag.parameters})
-            dag = _pack_definition(self.name, made, dag._script_state)
+    def _pack_script(self, given: Mapping[str, Any], options: FlowOptions) -> Submission | None:
+        """None: the dags by value must be used."""
+        if (frozen := self.frozen) is None:
+            return None
+        try:
+            workflow, code = frozen.restore()
+        except WorkflowImportError as problem:
+            if any(isinstance(dag, DagDigest) for dag in self.dags.values()):
+                raise
+            _log.warning("%s; flow %r runs with copies of them, and may draw other random numbers", problem, self.name)
+            return None
+        declared = environments.chosen()
+        with environments.packing_with(replace(declared, locks={**frozen.locks, **declared.locks})):
+            packed = pack(FlowWorkflow(workflow, options), given, program_code=code, software=frozen.software)
+        assert packed.spec.submitted is not None
+        return packed.with_spec(submitted=packed.spec.submitted._replace(loaded_in=frozen.loaded_in))
+
+    def _pack_by_value(self, given: Mapping[str, Any], options: FlowOptions) -> Submission:
+        workflow, stored = Workflow(), dict[str, DagDefinition]()
+        workflow._name, workflow._parameters = self.name, self.parameters
+        code = CodeSource(None, None, {})
+        for name, dag in self.dags.items():
+            if isinstance(dag, DagDefinition):  # It is packed already, so an empty dag takes its place.
+                stored[name] = dag
+                workflow._dags[name] = Dag(name, autostart=dag.spec.autostart, queue=dag.spec.queue, schema={})
+            elif isinstance(dag, WorkflowFunction):
+                workflow._dags[name] = pickler.loads(pickler.dumps(dag))  # `FlowWorkflow` changes its tasks.
+                variables, settings = dag._script_state
+                code = CodeSource(None, None, variables, is_warm=workflow.is_warm, settings=settings)
+        with process_environment.with_variables(code.environment):
+            packed = pack(FlowWorkflow(workflow, options), given, code=code)
+        assert packed.recipe is not None
+        folder = packed.recipe.base_folder
+        if stored:
+            packed = packed.without_data().with_spec(environment="")
+            packed = replace(
+                packed, dags=packed.dags | {name: self._adapt(dag, folder) for name, dag in stored.items()}
+            )
+        return packed.with_spec(submitted=Submitted("", given=tuple(given), folder=folder))
+
+    def _adapt(self, dag: DagDefinition, folder: str) -> DagDefinition:
+        """Does for a packed dag what `FlowWorkflow` does for the others."""
         if self.config != FlowConfig() or folder:
             dag = self._configure(dag, folder)
-        tasks = [task._replace(queue=self.queue) if task.queue == _DEFAULT_QUEUE else task for task in dag.spec.tasks]
+        tasks = [task._replace(queue=self.queue) if task.queue == DEFAULT_QUEUE else task for task in dag.spec.tasks]
         return replace(dag, spec=replace(dag.spec, tasks=tuple(tasks)))
 
     def _configure(self, dag: DagDefinition, folder: str) -> DagDefinition:
@@ -179,8 +236,7 @@ def _script_state(workflow: Workflow) -> ScriptState:
     out: they are set again, and would change the content key."""
     script = workflow.script
     variables = process_environment.program_variables() if script is None else script.environment
-    of_packages = {(os.fsdecode(name), os.fsdecode(text)) for name, text in package_variables.items()}
-    own = {name: text for name, text in variables.items() if (name, text) not in of_packages}
+    own = without_package_variables(variables)
     if script is None:
         return own, program.library_settings()
     with script.import_context():
@@ -211,7 +267,19 @@ def _packed_state(dag: DagDefinition) -> tuple[dict[str, str], dict[str, bytes]]
     return ({}, {}) if bundle is None else Bundle(bundle).environment_and_settings()
 
 
-def _pack_definition(workflow_name: str, dag: Dag, state: ScriptState) -> DagDefinition:
-    dag.workflow_name = workflow_name
+def _by_value(
+    workflow: Workflow, dag: Dag | WorkflowFunction[...], state: ScriptState
+) -> DagDefinition | WorkflowFunction[...] | DagDigest:
     variables, settings = state
-    return pack_dag(workflow_name, dag, code=CodeSource(None, None, variables, settings=settings)).dags[dag.name]
+    try:
+        if isinstance(dag, Dag):
+            return pack_dag(workflow.name, dag, code=CodeSource(None, None, variables, settings=settings)).dags[
+                dag.name
+            ]
+        pickler.dumps(dag)
+        return _with_state(dag, state)
+    except PickleFailed:
+        if workflow.script is None:
+            raise
+        with workflow.script.import_context():
+            return DagDigest(digest_of((dag, state)))

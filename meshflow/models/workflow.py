@@ -18,7 +18,7 @@ from meshflow.errors import (
 from meshflow.models.dag import Dag
 from meshflow.models.parameters import Parameters
 from meshflow.models.workflow_function import WorkflowFunction, without_parts
-from meshflow.protocol.graph import Submitted
+from meshflow.protocol.graph import FlowOptions, Submitted
 from meshflow.sources.script import Script, describe_error, dotted_name, find_script
 
 
@@ -28,6 +28,7 @@ class Workflow:
     _parts: Mapping[str, WorkflowFunction[...]] = {}
     """The decorated functions of the script that only run as parts of others."""
     _script: Script | None = None
+    _flow_options: FlowOptions | None = None
 
     def __init__(self, queue: str = "workflow", clear_data_store: bool = True) -> None:
         """Only nodes that serve `queue` manage its runs. `clear_data_store` removes a run's document when the run

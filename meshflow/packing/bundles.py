@@ -153,11 +153,24 @@ def bound_to_folder(bundle: bytes, folder: str) -> tuple[str, bytes]:
     """A bundle, after its digest, whose tasks start in this folder or not at all. A folder of the script comes first.
     Their results are cached apart from those of other folders; steps with receipts have folders of their own."""
     python, code, content = loads(bundle)
-    names = [name for name, each in content.get(_FINGERPRINTS, {}).items() if each and type(each) is str]
-    for fingerprints in (content.get(_FINGERPRINTS, {}), content.get(_NARROWED, {})):
-        fingerprints.update({name: f"{fingerprints[name]} {folder}" for name in names if name in fingerprints})
+    _extend_fingerprints(content, folder)
     bundle = dump_simple((python, code, content | {"": {FOLDER: folder, **content.get("", {})}, _BOUND: True}))
     return short_digest(bundle), bundle
+
+
+def with_snapshot(bundle: bytes, snapshot: str) -> tuple[str, bytes]:
+    """A bundle, after its digest, whose tasks import from another snapshot of the same folders. Their results are
+    cached apart."""
+    python, code, content = loads(bundle)
+    _extend_fingerprints(content, snapshot)
+    bundle = dump_simple((python, code, content | {None: tuple(Origin(*content[None])._replace(snapshot=snapshot))}))
+    return short_digest(bundle), bundle
+
+
+def _extend_fingerprints(content: dict[Any, Any], text: str) -> None:
+    names = [name for name, each in content.get(_FINGERPRINTS, {}).items() if each and type(each) is str]
+    for fingerprints in (content.get(_FINGERPRINTS, {}), content.get(_NARROWED, {})):
+        fingerprints.update({name: f"{fingerprints[name]} {text}" for name in names if name in fingerprints})
 
 
 def load_task(data: bytes, name: str) -> Any:
@@ -199,6 +212,11 @@ class Bundle:
         self._factories: dict[bytes, Callable[[Sequence[object]], object] | None] = {}
         """For each pickle that tasks share, the function that creates these tasks; None: it must be unpickled each
         time."""
+
+    @property
+    def origin(self) -> Origin | None:
+        """The files from which its code imports; None: only installed packages."""
+        return self._origin
 
     @property
     def roots(self) -> tuple[str, ...]:

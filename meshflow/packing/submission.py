@@ -20,7 +20,7 @@ from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinit
 from meshflow.fingerprints import class_ids
 from meshflow.fingerprints.fingerprint import Fingerprints, variables_context
 from meshflow.fingerprints.reach import CURRENT_FOLDER
-from meshflow.fingerprints.top_level import side_effects_context
+from meshflow.fingerprints.top_level import only_sets_values, side_effects_context
 from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
@@ -35,6 +35,7 @@ from meshflow.packing.relative_paths import rebase_arguments, relative_path_argu
 from meshflow.pickling import pickler, run_data
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.profile import Profile
+from meshflow.protocol.software import Software
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources import profiling, program
@@ -89,6 +90,10 @@ class Submission:
         dags, arguments = self.repickle()
         return dataclasses.replace(self, dags=dags, arguments=arguments, data={})
 
+    def with_spec(self, **changes: Any) -> "Submission":
+        """The same with other values for these fields of its `spec`."""
+        return dataclasses.replace(self, spec=replace(self.spec, **changes))
+
     @property
     def has_needs(self) -> bool:
         """Whether one of its tasks needs more than a slot, or may."""
@@ -131,6 +136,7 @@ def pack(
     code: CodeSource | None = None,
     deferred: Sequence[str] = (),
     row: Mapping[str, object] = MappingProxyType({}),
+    software: Software | None = None,
 ) -> Submission:
     """Prepare `workflow` for a run with `arguments` (None: the arguments with which it was loaded).
 
@@ -139,7 +145,7 @@ def pack(
     `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from
     the `Recipe` of a function that another process has packed; None: it is a function or script of this process.
     `deferred` names arguments that each run of a schedule gets later. Then workflow functions are not called.
-    `row` has these arguments in such a run.
+    `row` has these arguments in such a run. `software` has the packages for the tasks; None: those of this process.
 
     Raises:
         WorkflowArgumentError: an argument is missing, cannot be converted, or is none of those that functions take.
@@ -165,13 +171,13 @@ def pack(
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
         _check_dags(workflow.name, [*dags.values()], workflow.parameters.document(given))
-        code = code or _code_of(workflow, warm)
+        code = code or code_of(workflow, warm)
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
-        define = partial(
-            _definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code, folder=base_folder
-        )
+        functions = workflow.functions if script is None else ()
+        define = partial(_definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code)
+        define = partial(define, folder=base_folder, software=software, functions=functions)
         with run_data.collected(data):
             definitions = {name: define(dag) for name, dag in dags.items()}
 
@@ -205,6 +211,7 @@ def _spec(
         clear_data_store=workflow.clear_data_store,
         submitted=submitted,
         imported=_imported_paths(code),
+        flow=workflow._flow_options,
     )
 
 
@@ -234,7 +241,8 @@ def _check_arguments(workflow: Workflow, given: Mapping[str, Any], deferred: Seq
             raise WorkflowArgumentError(f"{name!r} is no name for an argument: it becomes a field of the data store")
 
 
-def _code_of(workflow: Workflow, warm: bool) -> CodeSource:
+def code_of(workflow: Workflow, warm: bool = False) -> CodeSource:
+    """The source of a workflow's code. For a script, this must be called within its `import_context`."""
     script = workflow.script
     functions = [] if script is not None else workflow.functions
     environment = process_environment.program_variables() if script is None else script.environment
@@ -256,10 +264,12 @@ def pack_dag(
     function: Callable[..., object] | None = None,
     folder: str = "",
     code: CodeSource | None = None,
+    arguments: dict[str, object] | None = None,
 ) -> Submission:
     """A workflow with the name `name`, ready to be sent. It contains only this dag, and keeps its data after its end.
     `function` is the function of the program that is called in it; None: there is none. Its tasks start in `folder`;
-    empty: in that of their node. `code`: as in `pack`. Only with a `function` is large data left out.
+    empty: in that of their node. `code`: as in `pack`. `arguments` are native values for its document. Only with
+    a `function` or `arguments` is large data left out.
 
     Raises: as `pack`.
     """
@@ -273,14 +283,16 @@ def pack_dag(
     data, declared = run_data.RunData(), environments.chosen()
 
     def pickles() -> _Pickles:
-        return {dag.name: _definition(name, declared, dag, max_bytes, True, code, folder)}, {}
+        return {dag.name: _definition(name, declared, dag, max_bytes, True, code, folder)}, arguments or {}
 
-    with run_data.collected(None if function is None else data):
-        dags, _ = pickles()
+    with run_data.collected(None if function is None and arguments is None else data):
+        dags, native = pickles()
     imported = _imported_paths(code)
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False, imported=imported)
     spec = replace(spec, environment=declared.of_run)
-    return Submission(spec, dags, {}, snapshot=code.snapshot, data=data.blobs, repickle=pickles, environments=declared)
+    return Submission(
+        spec, dags, native, snapshot=code.snapshot, data=data.blobs, repickle=pickles, environments=declared
+    )
 
 
 def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
@@ -299,7 +311,15 @@ def _check_dags(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any
 
 
 def _definition(
-    workflow_name: str, declared: Environments, dag: Dag, max_bytes: int, persist: bool, code: CodeSource, folder: str
+    workflow_name: str,
+    declared: Environments,
+    dag: Dag,
+    max_bytes: int,
+    persist: bool,
+    code: CodeSource,
+    folder: str,
+    software: Software | None = None,
+    functions: Sequence[object] = (),
 ) -> DagDefinition:
     """The tasks start in `folder`, unless the script has changed to another one."""
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
@@ -308,7 +328,7 @@ def _definition(
     references, tasks = profiling.References(is_warm=code.is_warm), dag.tasks
     series = find_series(tasks, [task.name for task in tasks])
     setting_of = declared.settings_of([tasks[each[0]] for each in series], program.folder_of(code.script))
-    fingerprints = Fingerprints(_context(code), lambda task: setting_of(task).digest)
+    fingerprints = Fingerprints(_context(code, functions), lambda task: setting_of(task).digest)
     digests, payloads = pack_tasks(
         tasks,
         max_bytes=max_bytes,
@@ -323,6 +343,8 @@ def _definition(
     is_complete = code.snapshot is not None and not code.snapshot.left_out
     spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)
     profile = _profile(workflow_name, references, code, imported_in)
+    if software is not None:
+        profile = replace(profile, software=software)
     others: dict[Setting, dict[str, None]] = {}
     for each in series:
         if (setting := setting_of(tasks[each[0]])) != Setting():
@@ -332,8 +354,9 @@ def _definition(
     return DagDefinition(replace(spec, profile=profile.encoded(), other_profiles=other_profiles), payloads)
 
 
-def _context(code: CodeSource) -> dict[str, object]:
-    """What the script or program has set for all its tasks."""
+def _context(code: CodeSource, functions: Sequence[object]) -> dict[str, object]:
+    """What the script or program has set for all its tasks. If possible, the modules of the workflow `functions` count
+    as scripts do, so that a program which imports a script shares the cache with `submit`."""
     variables = dict(code.environment)
     context = {CURRENT_FOLDER: folder} if (folder := variables.pop(FOLDER, "")) else {}
     # pytest seeds and imports for its own ends. Its parallel workers have no file.
@@ -343,6 +366,8 @@ def _context(code: CodeSource) -> dict[str, object]:
     files.pop(code.script or program.name(), None)
     main = sys.modules["__main__"]  # No node imports the program that submits a script.
     modules = [each for each in user_code.modules() if file_of(each) in files and each is not main] if files else []
+    scripts = [each.__module__ for each in functions]
+    modules = [each for each in modules if not (each.__name__ in scripts and only_sets_values(each))]
     return {**context, **variables_context(variables), **built, **side_effects_context(modules)}
 
 

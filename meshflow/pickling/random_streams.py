@@ -255,9 +255,21 @@ def seed_of(generator: Any) -> str:
             return stream.seed
     if isinstance(generator, random.Random):
         return "" if generator in _unseeded else _digest(generator)
+    return "" if _entropy_of(generator) in _entropies else _digest(generator)
+
+
+def _entropy_of(generator: Any) -> int | None:
     bits = getattr(generator, "bit_generator", None) or getattr(generator, "_bit_generator", generator)
     entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
-    return "" if type(entropy) is int and entropy in _entropies else _digest(generator)
+    return entropy if type(entropy) is int else None
+
+
+def mark_seeded(generator: Any) -> None:
+    """Let a copy of a seeded generator count as seeded. Copies are created without a seed, and then get their state."""
+    if isinstance(generator, random.Random):
+        _unseeded.discard(generator)
+    elif (entropy := _entropy_of(generator)) is not None:
+        _entropies.discard(entropy)
 
 
 def is_seeded(name: str) -> bool:
@@ -286,14 +298,13 @@ def save_global(name: str) -> Callable[[], None]:
     no seed."""
     if not is_seeded(name):
         return partial(unseed, name)
-    generator = GLOBAL[name](sys.modules[name])
-    before = copy.deepcopy(generator)
+    return partial(set_global, name, copy.deepcopy(GLOBAL[name](sys.modules[name])))
 
-    def restore() -> None:
-        has_seed[name] = True
-        _copy_state(before, generator)
 
-    return restore
+def set_global(name: str, generator: object) -> None:
+    """Give the global generator of an imported module the state of this generator, which counts as a seed."""
+    has_seed[name] = True
+    _copy_state(generator, GLOBAL[name](sys.modules[name]))
 
 
 def unseed(name: str) -> None:

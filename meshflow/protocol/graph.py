@@ -327,6 +327,18 @@ class Placement(NamedTuple):
     """The part of the workflow that was asked for (`session/runs/part.py`)."""
 
 
+class FlowOptions(NamedTuple):
+    """What the run of a flow has in addition to its script (`flows/flow_workflow.py`)."""
+
+    queue: str = "task"
+    image: str | None = None
+    env: tuple[tuple[str, str], ...] = ()
+    mapped: tuple[str, ...] = ()
+    """The arguments that other flows have provided."""
+    registered: str = ""
+    """The name under which the flow is registered; empty: the flow is not from the registry."""
+
+
 class WorkflowSpec(Struct, tag=83):
     """A workflow blueprint. The tasks of each dag are separate (see `DagDefinition`), because the owner of the workflow
     run needs only the names of the dags."""
@@ -351,6 +363,8 @@ class WorkflowSpec(Struct, tag=83):
     """The one that was named for the whole run (`packing/environments.py`), which a retry keeps."""
     priority: int = 0
     """That of the run, which its retries and flows keep. Owners read `DagSpec.priority`."""
+    flow: FlowOptions | None = None
+    """The options of a flow or a flow of flows, which a retry keeps; None: it is another workflow."""
 
 
 @reads_older_fields()

@@ -214,7 +214,7 @@ def activate(origin: Origin | None) -> ActiveSnapshot | None:
         active = None
     if origin is not None and provider is not None:
         with provider.unobserved():
-            active = ActiveSnapshot(origin, _unpack(origin.snapshot, provider))
+            active = ActiveSnapshot(origin, unpack(origin.snapshot, provider))
         module_values.apply(origin.changes)
     return active
 
@@ -272,7 +272,7 @@ def _missing_module_hint(name: str, origin: Origin) -> str:
     return ""
 
 
-def _unpack(snapshot: str, provider: SnapshotProvider) -> Path:
+def unpack(snapshot: str, provider: SnapshotProvider) -> Path:
     """The folder with the files of a snapshot."""
     try:
         return _unpack_in(provider.folder(), snapshot, provider)

@@ -11,7 +11,7 @@ Invariant: equal names mean equal files under equal paths, wherever the roots ar
 import zlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from itertools import accumulate
 from pathlib import Path
 
@@ -76,6 +76,24 @@ class Snapshot:
                 raise SnapshotOutdated(path)
             content[inside] = [is_executable, data]  # If data is written all the time, any state is sufficient.
         return _pack_files(content), wire.encode_value(dict(self.digests))
+
+
+@reads_older_fields()
+@dataclass(frozen=True, slots=True)
+class PackedSnapshot(Snapshot):
+    """A snapshot that contains its files, so that the originals may change."""
+
+    files: bytes = field(default=b"", repr=False)
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> "PackedSnapshot":
+        """Read the files of a snapshot. Raises as `Snapshot.pack`."""
+        values = {each.name: getattr(snapshot, each.name) for each in fields(Snapshot) if each.name != "pinned"}
+        return cls(**values, files=snapshot.pack()[0])
+
+    def pack(self) -> tuple[bytes, bytes]:
+        """All files, and their digests, as bytes for the store."""
+        return self.files, wire.encode_value(dict(self.digests))
 
 
 class SnapshotOutdated(MeshflowError):

@@ -1,6 +1,6 @@
 """Imports a script again from its snapshot, as if its files were still where they were, and unchanged.
 
-This is for a process that does nothing else: the folders of the snapshot stay on `sys.path`.
+`StoredScript` is for a process that does nothing else: the folders of the snapshot stay on `sys.path`.
 """
 
 import linecache
@@ -35,20 +35,29 @@ class StoredScript(Script):
     def _make_finder(self) -> local_modules.LocalModuleFinder:
         if self._stored is None:
             return super()._make_finder()
-        return _StoredModuleFinder(self.folders, self._stored, self._folder)
+        finder = StoredModuleFinder(self.folders, self._stored, self._folder)
+        finder.extend_path()
+        user_code.stored_copies = finder.copies
+        return finder
 
     def _take_snapshot(self) -> Snapshot:
         return self._stored or super()._take_snapshot()
 
 
-class _StoredModuleFinder(local_modules.LocalModuleFinder):
+class StoredModuleFinder(local_modules.LocalModuleFinder):
+    """Finds the modules of a snapshot that is unpacked in `folder`. The modules have their original paths."""
+
     def __init__(self, folders: list[str], snapshot: Snapshot, folder: str) -> None:
-        self._roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
-        insert_before_installed(self._roots)
         super().__init__(folders)
+        self.roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
         self._originals = {f"{folder}/{inside}": path for inside, path in snapshot.paths.items()}
-        user_code.stored_copies = {original: copy for copy, original in self._originals.items()}
+        self.copies = {original: copy for copy, original in self._originals.items()}
         self._with_data = snapshot.packages
+
+    def extend_path(self) -> None:
+        """Put the folders of the snapshot on `sys.path`."""
+        insert_before_installed(self.roots)
+        self.known_path |= {*self.roots}
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -56,7 +65,7 @@ class _StoredModuleFinder(local_modules.LocalModuleFinder):
         """Called by `importlib`. Modules that the snapshot lacks are found as usual."""
         *parents, _ = parts = fullname.split(".")
         is_foreign = parts[0] == "meshflow" or parts[0] in sys.stdlib_module_names
-        spec = None if is_foreign else PathFinder.find_spec(fullname, ["/".join([x, *parents]) for x in self._roots])
+        spec = None if is_foreign else PathFinder.find_spec(fullname, ["/".join([x, *parents]) for x in self.roots])
         if spec is None or spec.loader is None:  # A folder without `__init__.py` counts only if there is nothing else.
             return super().find_spec(fullname, path, target)
         if type(spec.loader) is not SourceFileLoader:

@@ -240,7 +240,8 @@ async def _submit(api: Api, request: Request) -> Response:
     content = await _body(request)
     if not _is_name(workflow := content.get("workflow")):
         raise UsageError("'workflow' has to be the name of a workflow")
-    return await api.in_worker("submit", workflow=workflow, arguments=_arguments(content))
+    options = {name: content[name] for name in ("id", "priority") if content.get(name) is not None}
+    return await api.in_worker("submit", workflow=workflow, arguments=_arguments(content), **options)
 
 
 async def _retry(api: Api, request: Request) -> Response:
@@ -304,7 +305,8 @@ ENDPOINTS = (
              {"q": "words that a run has to have, or NAME=VALUE", "state": "states, with commas", "workflow": "a name",
               "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Endpoint("POST", "/runs", _submit, "Submit a workflow.",
-             body={"workflow": "its name", "arguments": "an object with its arguments"}),
+             body={"workflow": "its name", "arguments": "an object with its arguments", "priority": "a whole number",
+                   "id": "a text; a repeated request with this id returns the same run"}),
     Endpoint("GET", "/runs/{run}", _query(queries.run), "A run, why it is in its state, and its dag runs."),
     Endpoint("GET", "/runs/{run}/tasks", _query(queries.tasks), "The tasks of a run, and the reasons why they wait.",
              {"q": "a part of the name", "state": "a state", "offset": "how many to leave out", **_OF_RUN}),

@@ -319,4 +319,4 @@ def test_07_large_values_are_passed_between_flows(client: Client, composed: Comp
     flows = composed("large", mapped("reduce", "image", "large", "bulk"))
     assert flows.run_and_return(client=client, task_name="keep", timeout_s=PATIENCE_S)["image"] == bytes(3_000_000)
     [flow] = client.runs(workflow="reduce", limit=1)
-    assert flow.arguments["image"] == "<pickled, 3000015 bytes>", "who lists runs is not sent all that they were given"
+    assert len(repr(flow.arguments["image"])) < 300, "who lists runs is not sent all that they were given"

@@ -52,6 +52,8 @@ class Revision(Struct):
     """The arguments that differ from those of the old run."""
     is_document_gone: bool = False
     """Whether the document of the old run no longer exists. The data that tasks have stored there is lost."""
+    needs_old_data: bool = False
+    """Whether its tasks refer to the large data of the old run."""
 
 
 def align_fingerprints(old: DagSpec, new: DagSpec) -> DagSpec:

@@ -6,6 +6,7 @@ from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.core.run.task_table import AttemptRow, Split, TaskTable
 from meshflow.protocol import dependencies
 from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import (
     Entry,
     Links,
@@ -136,6 +137,12 @@ class History:
             )
             if parent in self._missing and child in self._completed_late and not follows:
                 yield child
+
+    def with_failed_calls(self) -> Iterator[int]:
+        """The tasks of `map_durable` that have completed, although one of their calls has raised an error."""
+        for task, view in enumerate(self._table.tasks):
+            if view.outcome.notes and any(note.topic is Topic.FAILED_CALLS for note in view.outcome.notes):
+                yield task
 
     def attempts(self) -> Iterator[RecordedAttempt]:
         """Those that have a record, or have lost it."""

@@ -182,10 +182,12 @@ class Retry:
         revision: Revision | None = None,
         inspector: Inspector | None = None,
         forced: Collection[str] = (),
+        part_of: RunId | None = None,
     ) -> None:
         """`revision` is the current version of the workflow; None: the run continues with the submitted version.
         Without an `inspector`, changes of files are ignored. The tasks and instances in `forced` run again in any
-        case."""
+        case. `part_of` is the run of flows to which the new run belongs."""
+        self._part_of = part_of
         self._inspector, self._forced = inspector, forced
         self._ledger = Ledger()
         self._is_observed = True
@@ -341,7 +343,8 @@ class Retry:
                 f"it is {state.value}; wait for its end, or end it first: meshflow cancel {self._old.run}"
             )
         self._has_completed = state is State.COMPLETED
-        if self._has_completed and self._revision is None and self._inspector is None and not self._forced:
+        has_failed_calls = any(note.topic is Topic.FAILED_CALLS for note in read_outcome(self._old).notes)
+        if self._has_completed and not (self._revision or self._inspector or self._forced or has_failed_calls):
             raise self._refusal("it has completed, so there is nothing to retry; to run it again, submit it again")
         return started, ends, refused
 
@@ -480,11 +483,16 @@ class Retry:
         if self._revision is not None:
             for request in self._revision.requests:
                 yield from self._ask(request)
+            if self._revision.needs_old_data:
+                yield from self._copy_data()
             return
         for key in ("workflow", *(f"dag/{name}" for name in spec.dags)):
             (exists,) = yield from self._ask(CopyBlob(self._new, self._old.run, key))
             if not exists and not spec.loader:  # A loader that has failed has stored nothing.
                 raise self._refusal(f"its definition lacks {key!r}; submit it again")
+        yield from self._copy_data()
+
+    def _copy_data(self) -> Steps[None]:
         (listed,) = yield from self._ask(GetBlob(self._old.run, DATA_KEYS))
         for key in (*listed.decode().split(), DATA_KEYS) if isinstance(listed, bytes) else ():
             if (yield from self._ask(CopyBlob(self._new, self._old.run, key)))[0] is not True:
@@ -685,6 +693,7 @@ class Retry:
             arguments=source.arguments,
             retry_of=self._old.run,
             reused=sum(dag.reused_count for dag in self._dags.values()),
+            part_of=self._part_of,
             has_parts=source.has_parts,
             snapshot=source.snapshot,
             source=source.source,

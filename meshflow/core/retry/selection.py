@@ -134,6 +134,8 @@ class Selection:
                     unknown.pop(dag.history.name(task), None)
             for task in dag.history.incomplete():
                 self.mark_rerun(dag, task, INCOMPLETE)
+            for task in dag.history.with_failed_calls():
+                self.mark_rerun(dag, task, "a call has raised an error")
             for task in dag.history.remade:
                 self.mark_rerun(dag, task, REMADE)
             for each in dag.history.attempts():

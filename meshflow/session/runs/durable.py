@@ -121,6 +121,17 @@ def read_calls(client: "Session", view: RunView, name: str | None = None) -> Ite
         yield from own
 
 
+def errors_of(client: "Session", view: RunView, tasks: Sequence[TaskView]) -> Iterator[tuple[int, str, str]]:
+    """The number, the message and the traceback of each call of these tasks that has raised an error. No object of
+    the user is unpickled."""
+    readers = result_readers(client.ask, view, CALLS_DAG, {each.name for each in tasks})
+    for task in (each for each in tasks if each.name in readers):
+        results = unpack_flat(value_of(load_data(readers[task.name](None, client.mesh.fetch))))
+        for number, result in zip(calls_of(task.name), results, strict=False):
+            if isinstance(result, list):
+                yield number, hide_passwords(result[1]), hide_passwords(result[2])
+
+
 def _outcomes(
     ask: Ask, view: RunView, tasks: Sequence[TaskView], fetch: "Fetch | None"
 ) -> Iterator[tuple[TaskView, Iterator[tuple[bool, Any]] | None]]:

@@ -3,9 +3,9 @@
 import re
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import dropwhile, takewhile
+from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING
 
 from meshflow.core.reasons import (
@@ -33,6 +33,7 @@ from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, with_fallback_queues
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh, NoMesh
@@ -40,7 +41,7 @@ from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.views.nodes import NodeReport, hindered_nodes
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, check_task
-from meshflow.views.run import DagView, RunView
+from meshflow.views.run import DagView, RunView, TaskView
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
 _STATES = ("alive", "draining", "suspect")
 
 _MAX_SAME_NAME = 3
+_MAX_CALLS = 3
 _LAST_LINES = 10
 _MAX_LINES = 1000
 """The number of last lines in which a crash is looked for. It prints up to 100 for each thread."""
@@ -125,6 +127,8 @@ def explain_run(
         if with_output and each.state is State.QUEUED and each.node and each.reason and each.next_at is None:
             text = f"its last attempt, on {each.node}, has ended: {each.outcome.summary}"
             own = replace(own, because=(*own.because, Reason("note", "note:", text)))
+        if with_output and each.state is State.COMPLETED:
+            own = _with_failed_calls(run, view, own, [each])
         if not with_output or own.code not in ("failed", "retry_backoff"):
             return within(view, own)
         if not each.instances:
@@ -157,7 +161,24 @@ def _in_detail(run: "RunHandle", view: RunView, reason: Reason, reports: Sequenc
     elif reason.code != "store_unreachable":
         so_far = (of_task(each, (), subject_of(each, dag if len(view.dags) > 1 else "")) for dag, each in failed)
         reason = replace(reason, because=(*reason.because, *so_far))
+    reason = _with_failed_calls(run, view, reason, view.tasks)
     return _with_raises(with_notes(view, reason, reports), [each for dag in view.dags.values() for each in dag.tasks])
+
+
+def _with_failed_calls(run: "RunHandle", view: RunView, reason: Reason, tasks: Iterable[TaskView]) -> Reason:
+    """The reason with the first errors that durable calls of these tasks have raised."""
+    if not any(note.topic is Topic.FAILED_CALLS for note in view.task_notes):
+        return reason
+    from meshflow.session.runs.durable import errors_of  # Few runs have such calls.
+
+    failed = [each for each in tasks if any(note.topic is Topic.FAILED_CALLS for note in each.outcome.notes)]
+    causes = []
+    with suppress(MeshflowError):  # The results may be gone.
+        for number, message, traceback in islice(errors_of(run.session, view, failed[:_MAX_CALLS]), _MAX_CALLS):
+            first_line = message.partition("\n")[0]
+            causes.append(Reason("failed", f"call {number}", f"failed: {first_line}", traceback=traceback.rstrip()))
+    fix = f"meshflow retry {run.id}" if failed and view.state.is_final else reason.fix
+    return replace(reason, because=(*reason.because, *causes), fix=fix)
 
 
 def with_notes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> Reason:

@@ -12,7 +12,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import reduce
 from importlib import import_module
 from types import ModuleType
@@ -99,6 +99,21 @@ def apply(changes: bytes, *, is_in_snapshot: bool = True) -> None:
             except BaseException:
                 _changes = b""  # The next task must fail too.
                 raise
+
+
+def import_with_values(changes: bytes) -> None:
+    """Import all modules that `changes` names, and set their values once. Unlike `apply`, this keeps no state."""
+    by_module = pickler.loads(changes) if changes else {}
+    values = {name: values_in(by_module, name) for name in by_module}
+    read = [pickler.loads(each[ENVIRONMENT].pickled) for each in values.values() if ENVIRONMENT in each]
+    with replay_variables({name: text for each in read for name, text in each.items()}):
+        for is_early in (True, False):
+            for module_name, own in values.items():
+                module = import_module(module_name)
+                for name, value in own.items():
+                    if value.is_plain or not is_early:
+                        with nullcontext() if value.is_needed else suppress(Exception):
+                            _set_variable(module, name, pickler.loads(value.pickled), is_new=value.is_new)
 
 
 def clear() -> None:

@@ -151,6 +151,18 @@ def dump(settings: Mapping[str, object]) -> dict[str, bytes]:
     return {name: pickler.dumps(value) for name, value in settings.items()}
 
 
+def restore(settings: Mapping[str, object]) -> None:
+    """Make the settings from `ScriptSettings.values` in the libraries that are imported. The settings that belong to
+    the program around a script, such as its logging, stay as they are."""
+    by_group: dict[str, dict[str, object]] = {}
+    for flat, value in settings.items():
+        name, _, key = flat.partition(" ")
+        if name in _loaded and not _loaded[name][0].is_host_owned:
+            by_group.setdefault(name, {})[key] = value
+    for name, values in by_group.items():
+        _write(name, values)
+
+
 class ScriptSettings:
     """The settings that a script has made."""
 
