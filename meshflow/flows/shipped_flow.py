@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Self
 
 from meshflow.errors import PickleFailed, WorkflowImportError
@@ -76,8 +77,30 @@ class ShippedFlow:
         state, declared = _script_state(workflow), environments.chosen()
         with environments.packing_with(declared):
             dags = {name: _by_value(workflow, dag, state) for name, dag in workflow.definitions.items()}
-        script = b"" if workflow.script is None else pickler.dump_simple(FrozenScript.of(workflow, declared.locks))
-        return cls(workflow.name, dags, workflow.parameters, script=script)
+        flow = cls(workflow.name, dags, workflow.parameters)
+        if workflow.script is None:
+            return flow
+        frozen = FrozenScript.of(workflow, declared.locks)
+        if frozen.used_files and flow._runs_by_value:
+            # A module that reads a relative path at its import would fail in the folder of a node.
+            with TemporaryDirectory(prefix="meshflow-") as elsewhere, working_in(elsewhere):
+                if flow._restore(frozen) is None:
+                    return flow
+        return replace(flow, script=pickler.dump_simple(frozen))
+
+    @property
+    def _runs_by_value(self) -> bool:
+        return not any(isinstance(dag, DagDigest) for dag in self.dags.values())
+
+    def _restore(self, frozen: FrozenScript) -> tuple[Workflow, CodeSource] | None:
+        """As `FrozenScript.restore`; None: the dags by value must be used."""
+        try:
+            return frozen.restore()
+        except WorkflowImportError as problem:
+            if not self._runs_by_value:
+                raise
+            _log.warning("%s; flow %r runs with copies of them, and may draw other random numbers", problem, self.name)
+            return None
 
     @property
     def frozen(self) -> FrozenScript | None:
@@ -170,15 +193,9 @@ class ShippedFlow:
 
     def _pack_script(self, given: Mapping[str, Any], options: FlowOptions) -> Submission | None:
         """None: the dags by value must be used."""
-        if (frozen := self.frozen) is None:
+        if (frozen := self.frozen) is None or (restored := self._restore(frozen)) is None:
             return None
-        try:
-            workflow, code = frozen.restore()
-        except WorkflowImportError as problem:
-            if any(isinstance(dag, DagDigest) for dag in self.dags.values()):
-                raise
-            _log.warning("%s; flow %r runs with copies of them, and may draw other random numbers", problem, self.name)
-            return None
+        workflow, code = restored
         declared = environments.chosen()
         with environments.packing_with(replace(declared, locks={**frozen.locks, **declared.locks})):
             packed = pack(FlowWorkflow(workflow, options), given, program_code=code, software=frozen.software)

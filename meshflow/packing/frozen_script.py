@@ -122,7 +122,7 @@ class FrozenScript:
             script = _RestoredScript(self)
         except (Exception, SystemExit) as exc:  # The modules are the user's.
             reason = pickler.format_error(exc)
-            raise WorkflowImportError(f"the modules of {self.path} cannot be imported here: {reason}") from exc
+            raise WorkflowImportError(f"the modules of {self.path} cannot be imported elsewhere: {reason}") from exc
         return script.workflow, CodeSource(None, None, self.environment, settings=script.frozen_settings)
 
 

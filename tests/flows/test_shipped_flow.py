@@ -111,3 +111,11 @@ def test_a_flow_keeps_the_packages_of_its_author(config, tmp_path) -> None:
     other = replace(flow.frozen.software, python="/other/bin/python")
     flow = replace(flow, script=pickler.dumps(replace(flow.frozen, profile=Profile(software=other).encoded())))
     assert profile_of(flow.pack({}).dags["drawing"].spec.profile).software == other
+
+
+def test_a_module_that_needs_the_folder_of_its_author_is_sent_by_value(config, tmp_path, monkeypatch, caplog) -> None:
+    write_drawing(tmp_path)
+    (tmp_path / "drawing_kit/parts.py").write_text("import os\ngain = os.path.getsize('drawing.py')")
+    monkeypatch.chdir(tmp_path)
+    assert shipped(config, "drawing").pack({}).snapshot is None
+    assert "runs with copies" in caplog.text

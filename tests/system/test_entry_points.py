@@ -103,11 +103,11 @@ class Project:
             self.client.schedules.remove(schedule)
 
     def by_run(self) -> RunHandle:
-        self.command("run", "entry.py", code=1)
+        self.command("run", "entry.py", code=3)
         return self.client.run("entry")
 
     def by_run_of_flows(self) -> RunHandle:
-        self.command("run", "whole.yaml", code=1)
+        self.command("run", "whole.yaml", code=3)
         return self.client.run("whole")
 
     def by_submit(self) -> RunHandle:
@@ -189,7 +189,8 @@ def of_script(run: RunHandle) -> RunHandle:
     return dict(run.flows()).get("entry", run)
 
 
-def check_same(project: Project, run: RunHandle, *, shares_cache: bool = True, is_of_run_command: bool = False) -> None:
+def check_same(project: Project, run: RunHandle, way: str) -> None:
+    shares_cache, is_of_run_command = way != "local", way.startswith("by_run")
     assert finish(run) is State.FAILED
     explained = "\n".join(run.explain().lines())
     assert "return number // 0" in explained, explained
@@ -199,6 +200,8 @@ def check_same(project: Project, run: RunHandle, *, shares_cache: bool = True, i
     assert seen == reference.result("observe")
     assert (of_script(run).result("expensive") == reference.result("expensive")) == shares_cache
 
+    # If a program has imported the script, a task depends on the whole helper, which is about to change.
+    kept = {"expensive"} if way == "by_function" else {"expensive", "observe"}
     project.set_divisor(2)
     assert run.debug() == 3
     plan = run.plan_retry()
@@ -207,19 +210,17 @@ def check_same(project: Project, run: RunHandle, *, shares_cache: bool = True, i
     retried = project.client.run(run.name) if is_of_run_command else plan.start()
     assert finish(retried) is State.COMPLETED, retried.explain()
     assert of_script(retried).result("divide") == 3
-    assert {task.name for task in of_script(retried).view().tasks if task.is_reused} >= {"observe", "expensive"}, str(
-        plan
-    )
+    assert kept <= {task.name for task in of_script(retried).view().tasks if task.is_reused}, str(plan)
 
 
 @pytest.mark.parametrize("way", [name for name in vars(Project) if name.startswith("by_")])
 def test_results_cache_explain_debug_and_retry_are_the_same(project: Project, way: str) -> None:
-    check_same(project, getattr(project, way)(), is_of_run_command=way.startswith("by_run"))
+    check_same(project, getattr(project, way)(), way)
 
 
 def test_a_local_mesh_differs_only_in_its_store(project: Project) -> None:
     with meshflow.local(1) as client:
-        check_same(project, client.submit("entry.py"), shares_cache=False)
+        check_same(project, client.submit("entry.py"), "local")
 
 
 def test_retry_without_the_file_takes_a_newer_registration(project: Project) -> None:
