@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Any
 
 import click
@@ -92,6 +93,14 @@ def _offers(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tu
         raise click.BadParameter(f"it is {','.join(words)!r}, {problem}") from None
     return words
 
+
+file_option = click.option(
+    "-O",
+    "--output-file",
+    type=click.Path(dir_okay=False, readable=False, path_type=Path),
+    metavar="FILE",
+    help="Write the result to a file: .csv, .xlsx, .json, .npy, .npz, .parquet, .png, .pkl, ...",
+)
 
 resource_options = stacked(
     click.option("--memory", type=MEMORY, help="Memory for tasks: 60GB.  [default: 90 %]"),

@@ -15,14 +15,6 @@ from meshflow.jsonable import jsonable, labels
 if TYPE_CHECKING:
     from meshflow.views.rows import Row
 
-file_option = click.option(
-    "-O",
-    "--output-file",
-    type=click.Path(dir_okay=False, readable=False, path_type=Path),
-    metavar="FILE",
-    help="Write the result to a file: .csv, .xlsx, .json, .npy, .npz, .parquet, .png, .pkl, ...",
-)
-
 
 def result_document(run: str, task: str, value: Any) -> Document:
     """The result of a run, or of its task `[DAG/]NAME`."""

@@ -156,7 +156,10 @@ class PrivateMesh:
         content = {
             "libraries": [*given.libraries, *libraries],
             "workflows": list(given.workflows),
-            "node": {name: getattr(given.node, name) for name in ("preload", "templates", "memory", "gpus", "offers")},
+            "node": {
+                name: getattr(given.node, name)
+                for name in ("preload", "templates", "memory", "gpus", "offers", "environments")
+            },
             "mesh": {"name": _NAME},
             "limits": asdict(given.limits),
         }
@@ -212,7 +215,8 @@ class PrivateMesh:
                     process.terminate()  # The first signal drains, the second one ends running tasks.
                 until = time.monotonic() + wait_s
                 for process in self._nodes.values():
-                    _await_end(process, until)
+                    if (note := _await_end(process, until)) and self._may_have_runs:
+                        print(note, end="", file=sys.stderr)
         finally:  # A further Ctrl-C only ends the wait.
             for process in self._nodes.values():
                 process.kill()
@@ -303,15 +307,18 @@ class PrivateMesh:
         return self._folder / f"{name}.log"
 
 
-def _await_end(process: "subprocess.Popen[bytes]", until: float) -> None:
-    """Wait for the end of a node, at most until this time. `Popen.wait` would sleep in between, for longer and longer
-    periods."""
+def _await_end(process: "subprocess.Popen[bytes]", until: float) -> str:
+    """Wait for the end of a node, at most until this time, and return its output. `Popen.wait` would sleep in between,
+    for longer and longer periods."""
+    output = b""
     assert process.stdout is not None
     while select.select([process.stdout], [], [], max(0.0, until - time.monotonic()))[0]:
-        if not os.read(process.stdout.fileno(), 4096):
+        if not (chunk := os.read(process.stdout.fileno(), 4096)):
             break
+        output += chunk
     with suppress(subprocess.TimeoutExpired):
         process.wait(max(0.0, until - time.monotonic()))
+    return output.decode(errors="replace")
 
 
 def _inherited() -> tuple[object, ...]:

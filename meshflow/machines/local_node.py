@@ -20,7 +20,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.store.host_file import mark_of, own_file, owner_of
+from meshflow.store.host_file import is_store_of_mesh, mark_of, own_file, owner_of
 from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
 
 _ANY = "0.0.0.0"
@@ -167,9 +167,11 @@ def _check_store_is_here(config: Config, words: Sequence[str]) -> None:
                 f"this state folder has the node of {node['host']}, and this host is not of its mesh; on a host of "
                 f"that mesh, type: meshflow up {socket.gethostname()}; or use another --mesh"
             )
-    if (store := state / EMBEDDED_FILE).exists() and not own_file(store).exists():
-        advice = f"use another --mesh; if that host is gone for good: rm {mark_of(store)}"
-        raise UsageError(text.format(owner_of(store), advice))
+    first = state / EMBEDDED_FILE
+    stores = [*filter(is_store_of_mesh, (first, *state.glob(f"{first.stem}-*{first.suffix}")))]
+    if stores and own_file(first) not in stores and (owner := owner_of(stores[0])) != socket.gethostname():
+        advice = f"use another --mesh; if that host is gone for good: rm {mark_of(stores[0])}"
+        raise UsageError(text.format(owner, advice))
 
 
 def local_options(mesh: str) -> list[str]:

@@ -66,7 +66,9 @@ def survey(mesh: str, folder: str) -> dict[str, Any]:
     with suppress(OSError):
         path = key_file_of(Path(folder), node)
         keys, keys_at = path.read_text("utf-8", "replace"), path.stat().st_mtime
-    has_store = any((state_folder(mesh) / name).exists() for name in ("store.sqlite", "store.json"))
+    state = state_folder(mesh)
+    is_only_history = (state / "store.sqlite.history").exists()  # See `host_file.history_mark`.
+    has_store = (state / "store.json").exists() or ((state / "store.sqlite").exists() and not is_only_history)
     return {"node": node, "hosts": read(mesh), "keys": keys, "keys_at": keys_at, "has_store": has_store}
 
 

@@ -21,7 +21,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import Store
-from meshflow.store.host_file import own_file
+from meshflow.store.host_file import history_mark, own_file
 from meshflow.store.location import EMBEDDED_FILE, Location, is_automatic, note_location, read_location
 from meshflow.store.open import is_mongo, open_store, sqlite_path, store_name
 from meshflow.store.value_files import ValueFiles
@@ -122,6 +122,8 @@ class StoreLocator:
             return None
         if self._is_automatic:
             self._create_state()
+            with suppress(OSError):
+                history_mark(own_file(self._state / EMBEDDED_FILE)).unlink()
         try:
             return open_store(self._options.url, self._state / EMBEDDED_FILE, is_alone=self._options.is_alone)
         except StoreUnavailable:

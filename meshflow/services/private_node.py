@@ -71,7 +71,8 @@ def main() -> None:
             if recorder is not None:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
                 signal.alarm(_FINISH_S)
-                recorder.finish()
+                if note := recorder.finish():
+                    print(f"note: {note}", flush=True)
     except MeshflowError as problem:
         sys.exit(f"error: {problem}")
     os._exit(code)  # Everything is closed. Python would remove every module first, while the user waits.

@@ -115,6 +115,16 @@ def own_file(path: Path) -> Path:
     return path.with_name(f"{path.stem}-{_hostname()}{path.suffix}")
 
 
+def history_mark(path: Path) -> Path:
+    """The file that says that `meshflow run` has created the store at `path`, and that no node has used the store."""
+    return path.with_name(path.name + ".history")
+
+
+def is_store_of_mesh(path: Path) -> bool:
+    """Whether the file exists, and is more than the history of `meshflow run`, which binds no mesh to its host."""
+    return path.exists() and not history_mark(path).exists()
+
+
 def check_host(path: Path) -> None:
     """Refuse a file that another host uses.
 

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshflow.cli.arguments import file_option
 from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs, tasks
 from meshflow.cli.output import print_json
-from meshflow.cli.results import file_option, list_names, print_result, result_document, rows_document, write_result
+from meshflow.cli.results import list_names, print_result, result_document, rows_document, write_result
 from meshflow.client.documents import document
 from meshflow.errors import MeshflowError
 from meshflow.jsonable import fields_of, labels

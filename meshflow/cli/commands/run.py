@@ -12,6 +12,7 @@ import click
 
 from meshflow.cli.arguments import (
     environment_option,
+    file_option,
     keep_going_option,
     remake_option,
     resource_options,
@@ -21,7 +22,6 @@ from meshflow.cli.arguments import (
 )
 from meshflow.cli.base import command, has_connect_option, hint, load_config, mesh_options, open_client
 from meshflow.cli.plan import part_options, plan_options, show_plan
-from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.history import NODE_NAME

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from meshflow.config.config import Config, store_url
 from meshflow.network.folder import state_path
+from meshflow.store.host_file import is_store_of_mesh
 from meshflow.store.location import EMBEDDED_FILE, is_automatic, read_location
 
 
@@ -17,7 +18,7 @@ def own_store_url(config: Config, environ: Mapping[str, str]) -> str | None:
     state = state_path(settings.mesh.name, environ)
     if is_automatic(url) and (location := read_location(state)).generation and not location.is_here:
         return None
-    if not url and not (state / EMBEDDED_FILE).exists():
+    if not url and not is_store_of_mesh(state / EMBEDDED_FILE):
         from meshflow.network.remote_host import is_added
 
         if is_added(state):

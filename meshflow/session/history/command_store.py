@@ -3,9 +3,10 @@
 Invariants:
 1. Each run that the node creates is marked with the command, and each workflow run gets an entry of `HISTORY`.
 2. The node finds no work but these runs: no other open runs, schedules, watches or pools.
-3. The node learns no address of another node, and stores none of its own. So no two nodes meet through the store.
+3. The node learns of no other node, and stores no address. So no two nodes meet through the store.
 """
 
+import sys
 import threading
 from collections.abc import Sequence
 
@@ -70,6 +71,8 @@ class CommandStore:
                 return replace(request, record=replace(record, foreground=self._command), blobs=blobs)
             case CreateRun(record) if record.run != workflow_of(record.run):
                 return replace(request, record=replace(record, foreground=self._command))
+            case ListNodes():
+                return ListNodes(since=sys.float_info.max)
             case RegisterNode():
                 return replace(request, address="")
             case PutBlob(run=run, key=key) | PutFile(run=run, key=key) | CopyBlob(run=run, key=key) if is_generation(
@@ -88,8 +91,6 @@ class CommandStore:
                 )
             case LoadRun(), RunRecord() as record:
                 return self._seen(record)
-            case ListNodes(), tuple(nodes):
-                return tuple(replace(each, address="") if each.address else each for each in nodes)
         return answer
 
     def _seen(self, record: RunRecord) -> RunRecord:

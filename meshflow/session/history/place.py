@@ -71,7 +71,8 @@ def find_place(config: Config) -> Place:
 
 def _store_of(config: Config, state: Path) -> str:
     from meshflow.session.connection.own_store import own_store_url
-    from meshflow.store.location import EMBEDDED_FILE
+    from meshflow.store.host_file import history_mark
+    from meshflow.store.location import EMBEDDED_FILE, is_automatic
     from meshflow.store.open import is_mongo, sqlite_path
 
     url = own_store_url(config, os.environ)
@@ -84,9 +85,11 @@ def _store_of(config: Config, state: Path) -> str:
         return url
     if url == "memory:":
         raise CannotKeep("the store is in memory")
-    if url not in ("", "embedded"):
-        _refuse_shared_disk(sqlite_path(url, None).parent)
-    return f"sqlite://{sqlite_path(url, state / EMBEDDED_FILE).absolute()}"
+    path = sqlite_path(url, state / EMBEDDED_FILE).absolute()
+    _refuse_shared_disk(path.parent)
+    if is_automatic(url) and not path.exists():
+        history_mark(path).touch()
+    return f"sqlite://{path}"
 
 
 def _store_of_nodes(config: Config, own_url: str | None) -> str | None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from meshflow.config.config import Config
 from meshflow.node.store_locator import GivenStore
 from meshflow.protocol.requests import RemoveNodes
+from meshflow.protocol.resources import size_text
 from meshflow.session.history import bound
 from meshflow.session.history.command_store import CommandStore
 from meshflow.session.history.interrupted import end_runs, end_runs_of_dead_commands
@@ -41,8 +42,9 @@ class Recorder:
         self._view = CommandStore(self._store, place.command, options)
         self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
 
-    def finish(self) -> None:
-        """End the runs that the stopped node has left open, and apply the bounds. Raises as the store."""
+    def finish(self) -> str:
+        """End the runs that the stopped node has left open, and apply the bounds. Returns a note for the user, or an
+        empty text. Raises as the store."""
         place, store, folder = self._place, self._store, Path(self._place.locks)
         with self._view.in_use, self._opened:
             end_runs(store, place.command, time.time())
@@ -50,9 +52,15 @@ class Recorder:
             bound.note_cached(store, place.command, self._view.cached)
             end_runs_of_dead_commands(store, folder, wait_s=0.0)
             living = {place.command, *(each.id for each in CommandLocks.all_in(folder) if not each.has_ended(0.0))}
-            bound.trim(store, place.max_runs, place.max_bytes, living)
+            own_bytes = bound.trim(store, place.max_runs, place.max_bytes, living)[place.command]
             if self._path is not None and _is_due(folder / "last.cleaning"):
                 bound.remove_unused(store, _CLEAN_LIMIT_S)
+        if not 0 < place.max_bytes < own_bytes:
+            return ""
+        return (
+            f"this run and its cache take {size_text(own_bytes)}, and the history holds {size_text(place.max_bytes)}, "
+            "so they are kept only until the next run has ended; to keep them, raise the setting history.size"
+        )
 
 
 def _open(place: Place) -> Store:

@@ -4,12 +4,14 @@ import dataclasses
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from difflib import get_close_matches
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import UsageError
-from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, ONLY, DagDefinition, DagSpec, Edge
 from meshflow.protocol.structs import replace
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
 
 Only = Mapping[str, Any] | Sequence[str] | str | None
 Steps = Sequence[str] | str | None
@@ -42,7 +44,7 @@ def _listed(given: Any) -> list[Any]:
     return [] if given is None else [*given] if isinstance(given, list | tuple | set | range) else [given]
 
 
-def restricted(submission: Submission, part: Part) -> Submission:
+def restricted(submission: "Submission", part: Part) -> "Submission":
     """The submission of this part.
 
     Raises:
