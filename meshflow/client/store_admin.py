@@ -23,6 +23,7 @@ from meshflow.session.connection.mesh import NoMesh
 from meshflow.store.backup import read_backup, without_members, write_backup
 from meshflow.store.base import Store, through_election
 from meshflow.store.export import Imported, Item, import_items
+from meshflow.store.host_file import history_mark, own_file
 from meshflow.store.location import EMBEDDED_FILE, Location, is_automatic, read_location
 from meshflow.store.open import is_mongo, open_store, sqlite_path, store_name
 from meshflow.store.sqlite_export import export_file
@@ -87,6 +88,8 @@ class StoreAdmin:
             assert isinstance(nodes, tuple), nodes
             known = {each.node for each in nodes if isinstance(each, RegisterNode)}
             imported = import_items(store, without_members(read_backup(file), known), registered)
+        if is_automatic(self._url):
+            history_mark(own_file(self._embedded)).unlink(missing_ok=True)
         imported.has_left_keys = has_keys and bool(founding)
         return imported
 

@@ -8,6 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from meshflow.config.config import Config
+from meshflow.errors import UsageError
+from meshflow.machines import local_node
 from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
 from tests.store.mongod_standin import MongodStandIn
@@ -250,3 +253,22 @@ def test_retry_overrides_one_value_of_a_long_parameter_file(host):
     )
     assert ok(host, "run", "sums", "--params", "config=config.json") == "179700\n"
     assert ok(host, "retry", "config.threshold_0=5") == "179705\n"
+
+
+def test_only_a_node_binds_the_mesh_of_a_shared_home_to_its_host(host, monkeypatch):
+    mark = host.folder / "state/default/store.sqlite.host"
+    monkeypatch.setenv("MESHFLOW_STATE_DIR", host.environment["MESHFLOW_STATE_DIR"])
+
+    def up_on_another_host():
+        mark.unlink()
+        mark.symlink_to("login1")
+        local_node._check_store_is_here(Config(), [])
+        mark.unlink()
+
+    ok(host, "run", "scan")
+    up_on_another_host()
+    host.start("lab1")
+    host.await_ready()
+    host.stop("lab1")
+    with pytest.raises(UsageError, match="are on login1"):
+        up_on_another_host()
