@@ -1,8 +1,10 @@
 """Parts that all commands share: options, the connection to the mesh, and the handling of errors."""
 
 import errno
+import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -43,6 +45,8 @@ class Command(click.Command):
             if not any(parameter.name == "pairs" for parameter in self.params):
                 raise
             name = problem.option_name.lstrip("-")
+            if name == "resume":
+                raise click.UsageError("no option '--resume'; to continue a run: meshflow retry", ctx) from None
             value = next((each.partition("=")[2] for each in given if each.startswith(f"--{name}=")), "VALUE")
             suggestion = f", or did you mean {problem.possibilities[0]}?" if problem.possibilities else ""
             usage = f"an argument of the workflow is written {name}={value}"
@@ -179,6 +183,20 @@ def open_reader(config: "Config | None" = None) -> "Client":
     if client.mesh.is_offline and _expects_nodes(client):
         hint("note: no node is up, so open runs stand still; this is what the store of this host has")
     return client
+
+
+def open_controller() -> "Client":
+    """As `open_client`, for a command that stops or pauses runs. A running `meshflow run` needs no node for this."""
+    from meshflow.client.client import Client
+    from meshflow.network.folder import state_path
+    from meshflow.session.history.locks import has_commands
+
+    config, is_running = load_config(), False
+    with suppress(MeshflowError):  # This host has no state folder.
+        is_running = not config.settings.mesh.connect and has_commands(
+            state_path(config.settings.mesh.name, os.environ)
+        )
+    return Client(config, offline=True) if is_running else open_client(config)
 
 
 def _expects_nodes(client: "Client") -> bool:

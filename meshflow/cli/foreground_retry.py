@@ -2,10 +2,12 @@
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import NotRetryable
+from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
 from meshflow.session.history import NODE_NAME, OPTIONS_BLOB
@@ -14,7 +16,8 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.retry import PlannedRetry
     from meshflow.config.config import Config
-    from meshflow.session.runs.handle import RunHandle
+
+FOREGROUND_OPTIONS = ("slots", "memory", "gpus", "offers", "output_file")
 
 
 class StoredNode(NamedTuple):
@@ -24,12 +27,22 @@ class StoredNode(NamedTuple):
     queues: list[str]
     slots: int
     resources: dict[str, Any]
+    output_file: str = ""
+
+    def changed(self, given: Mapping[str, Any]) -> "StoredNode":
+        """The same with some of the `FOREGROUND_OPTIONS`."""
+        resources = dict(given)
+        slots, file = resources.pop("slots", self.slots), resources.pop("output_file", self.output_file)
+        return self._replace(slots=slots, resources=self.resources | resources, output_file=str(file))
 
 
-def stored_node(run: "RunHandle") -> StoredNode | None:
-    """The private node of a run; None: the run was submitted."""
-    data = run.session.ask(GetBlob(run.id, OPTIONS_BLOB)) if run.record.foreground else None
-    return StoredNode(*json.loads(data)) if isinstance(data, bytes) else None
+def stored_node(client: "Client", run: RunRecord) -> StoredNode | None:
+    """The private node of a run; None: the run was submitted. The file of a completed run is not written again."""
+    data = client.ask(GetBlob(run.run, OPTIONS_BLOB)) if run.foreground else None
+    if not isinstance(data, bytes):
+        return None
+    node = StoredNode(*json.loads(data))
+    return node._replace(output_file="") if run.state is State.COMPLETED else node
 
 
 def retry_here(
@@ -53,8 +66,9 @@ def retry_here(
     if not os.path.isdir(node.folder):
         raise NotRetryable(f"the run was started in {node.folder}, which is not here; start it anew: meshflow run")
     first = NodePlan(NODE_NAME, tuple(node.queues), node.slots, resources=node.resources)
+    path = Path(node.output_file) if node.output_file else None
     with PrivateMesh(cwd=node.folder) as mesh:
-        mesh.keep_history(config)
+        mesh.keep_history(config, path)
         mesh.start(config, [first])
         with private_client(mesh, config) as client:
             if mesh.not_kept:
@@ -68,4 +82,4 @@ def retry_here(
                 mesh.await_ready()
                 client.mesh.close()
                 check = needs_check(client, submission, Part.of((), (), ()))
-            return exit_code_for_state(follow_here(planned.start(), output, None, timeout_s, check, is_kept=True))
+            return exit_code_for_state(follow_here(planned.start(), output, path, timeout_s, check, is_kept=True))

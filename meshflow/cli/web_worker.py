@@ -85,6 +85,8 @@ def _document(request: Mapping[str, Any]) -> Document:
         run = client.run(request["run"])
         match request["action"]:
             case "retry":
+                if run.record.foreground and client.mesh.is_offline:
+                    raise UsageError(f"no node is up; to retry this run, type in a terminal: meshflow retry {run.id}")
                 planned = run.plan_retry(arguments)
                 if request["dry_run"]:
                     return planned.document()

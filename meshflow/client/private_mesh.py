@@ -135,8 +135,9 @@ class PrivateMesh:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def keep_history(self, config: "Config") -> None:
-        """Let the single node that starts next keep its runs and its cache in the store of the user's mesh."""
+    def keep_history(self, config: "Config", output_file: Path | None) -> None:
+        """Let the single node that starts next keep its runs and its cache in the store of the user's mesh.
+        `output_file` is noted for a retry."""
         from meshflow.session.history.place import find_place
 
         try:
@@ -146,7 +147,7 @@ class PrivateMesh:
             self.not_kept = str(problem)
             return
         close_in_forks(self._removal.enter_context(lock))
-        self._place = place
+        self._place = place._replace(output_file=str(output_file.absolute())) if output_file else place
 
     def start(self, config: "Config", plans: Sequence[NodePlan], libraries: Sequence[str] = ()) -> None:
         """Start nodes; `connect` waits until they are ready. `config` contains the library folders for them, and

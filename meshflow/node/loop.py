@@ -329,6 +329,8 @@ class NodeLoop:
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in self.node.perform(effects):
             match effect:
+                case Send() | SendTo() if self._is_closed:  # The last answers of the store come after the sockets' end.
+                    pass
                 case Send():
                     send = route(self.node.membership, effect)
                     if not self.transport.send(send.to, send.message) and not self.transport.has_route_to(send.to):

@@ -53,7 +53,7 @@ def main() -> None:
             recorder, not_kept = None, ""
             try:
                 if place is not None:
-                    recorder = Recorder(Place(*place), json.dumps([os.getcwd(), queues, slots, resources]).encode())
+                    recorder = Recorder(Place(*place), [os.getcwd(), queues, slots, resources])
             except (MeshflowError, OSError) as problem:
                 not_kept = str(problem)
             options = node_options(

@@ -173,14 +173,31 @@ def test_command_starts_neither_waiting_runs_nor_schedules(host):
     assert set(before) == {"queued"}
 
 
-def test_run_is_seen_and_cancelled_through_a_node(host):
-    host.start("lab1", ["other"])
-    host.await_ready()
+@pytest.mark.parametrize("has_node", [False, True])
+def test_run_is_seen_and_cancelled_from_another_terminal(host, has_node):
+    if has_node:
+        host.start("lab1")
+        host.await_ready()
     with waiting_run(host) as (command, _):
         assert "meshflow run" in ok(host, "explain")
+        assert "wait for its end" in host.cli("retry").stderr
         ok(host, "cancel", "scan")
         assert command.wait(PATIENCE_S) != 0
-    assert states(host) == ["cancelled"]
+    assert [(each["state"], each["owner"]["node"]) for each in runs(host)] == [("cancelled", "local")]
+
+
+def test_retry_writes_the_file_that_the_failed_run_owes(host):
+    assert host.cli("run", "scan", "by=0", "-O", "sum.json").returncode == 3
+    ok(host, "retry", "by=3", "--slots", "1", cwd=host.folder)
+    assert ok(host, "retry", "by=1").endswith("12.0\n")
+    assert json.loads((host.work / "sum.json").read_text()) == 4.0
+
+
+def test_cached_result_beyond_the_bound_stays_while_it_is_used(host):
+    host.environment["MESHFLOW_HISTORY__SIZE"] = "1MB"
+    first, *later = [host.cli("run", "scan", "size=2000000") for _ in range(3)]
+    assert "raise the setting history.size" in first.stderr
+    assert ["loading" in each.stdout for each in (first, *later)] == [True, False, False]
 
 
 def test_bounds_remove_the_oldest_runs_and_cache_but_nothing_submitted(host):

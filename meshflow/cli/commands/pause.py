@@ -2,7 +2,7 @@
 
 import click
 
-from meshflow.cli.base import command, echo, mesh_options, named_runs, open_client, output_option
+from meshflow.cli.base import command, echo, mesh_options, named_runs, open_controller, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, listing
@@ -35,7 +35,7 @@ def resume(references: tuple[str, ...], output: str) -> None:
 
 
 def _change(references: tuple[str, ...], verb: str, outcome: str, output: str) -> None:
-    with open_client() as client:
+    with open_controller() as client:
         handles = [client.handle(record) for each in references for record in named_runs(client, each)]
         results = [
             document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles

@@ -5,7 +5,14 @@ from typing import Any
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, params_option, read_arguments, remake_option
+from meshflow.cli.arguments import (
+    file_option,
+    keep_going_option,
+    params_option,
+    read_arguments,
+    remake_option,
+    resource_options,
+)
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
@@ -24,6 +31,9 @@ from meshflow.views.references import LAST
 @remake_option
 @waiting_options
 @click.option("--rerun-at-most-once", is_flag=True, help="Also repeat at_most_once tasks that may have run.")
+@click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.")
+@resource_options
+@file_option
 @output_option
 @mesh_options
 def retry(
@@ -43,31 +53,35 @@ def retry(
     which tasks run again and why, and the id of the new run. All other tasks keep their results, and the data that they
     have stored.
 
-    A run of `meshflow run` is retried as it was started: in the foreground, on this machine, in its folder.
+    A run of `meshflow run` is retried as it was started: in the foreground, on this machine, in its folder. Only then,
+    --slots, --memory, --gpus, --offers and -O apply; by default they are those of RUN.
     """
     if "=" in reference:
         reference, pairs = LAST, (reference, *pairs)
-    from meshflow.cli.foreground_retry import retry_here, stored_node
+    from meshflow.cli.foreground_retry import FOREGROUND_OPTIONS, retry_here, stored_node
     from meshflow.client.client import Client
     from meshflow.client.retry import PlannedRetry
 
     config, arguments = load_config(), read_arguments(pairs)
+    given = {name: value for name in FOREGROUND_OPTIONS if (value := options.pop(name)) not in (None, (), [])}
     with ExitStack() as opened:
         client = opened.enter_context(Client(config, offline=True))
-        old = client.run(reference)
+        old = client.run(reference).record
 
         def plan(client: Client) -> PlannedRetry | None:
             """Print the plan. Returns it, unless this is a dry run."""
-            planned = client.plan_retry(old.record, arguments, **options)
+            planned = client.plan_retry(old, arguments, **options)
             if dry_run and output == "json":
                 print_json(planned.document())
             else:
                 hint(str(planned))
             return None if dry_run else planned
 
-        if not config.settings.mesh.connect and (node := stored_node(old)):
+        if not config.settings.mesh.connect and (node := stored_node(client, old)):
             opened.close()
-            click.get_current_context().exit(retry_here(config, node, plan, output, timeout))
+            click.get_current_context().exit(retry_here(config, node.changed(given), plan, output, timeout))
+        for name in given:
+            raise click.UsageError(f"--{name.replace('_', '-')} is only for the retry of a run of `meshflow run`")
         if client.mesh.is_offline:  # A submitted run needs a node.
             client = opened.enter_context(open_client(config))
         if planned := plan(client):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -85,14 +85,8 @@ def run(
     is_remote = has_connect_option()
     _check_options(output_file, {"slots": slots, "temporary": temporary or None, **resources} if is_remote else {})
     part = Part.of(only, until, again)
-    load = partial(
-        load_submission,
-        workflow=workflow,
-        pairs=[*pairs, *more],
-        queue=queue,
-        environment=environment,
-        may_connect=is_remote,
-    )
+    options: dict[str, Any] = {"queue": queue, "environment": environment, "may_connect": is_remote}
+    load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more], **options)
     if dry_run or adopt:
         show_plan(load(load_config()), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
@@ -102,7 +96,9 @@ def run(
             submission, is_kept = load(config), True
             client = opened.enter_context(open_client(config))
         else:
-            client, submission, is_kept = _start_node(opened, workflow, load, queue, slots, resources, temporary)
+            client, submission, is_kept = _start_node(
+                opened, workflow, load, queue, slots, resources, temporary, output_file
+            )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
@@ -137,6 +133,7 @@ def _start_node(
     slots: int | None,
     resources: dict[str, object],
     is_temporary: bool,
+    output_file: Path | None,
 ) -> "tuple[Client, Submission, bool]":
     """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow, and
     whether its run will be kept. `opened` ends the client and the node."""
@@ -147,7 +144,7 @@ def _start_node(
     config = load_config()
     plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
     if not is_temporary:
-        mesh.keep_history(config)
+        mesh.keep_history(config, output_file)
     if profile := _guess_profile(config, workflow):  # The node imports the packages at the same time as the script.
         mesh.start(config, [replace(plan, profile=profile)])
     submission = load(config)

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, mesh_options, named_runs, open_client, output_option
+from meshflow.cli.base import command, echo, mesh_options, named_runs, open_controller, output_option
 from meshflow.cli.completion import runs, runs_and_nodes
 from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing
@@ -27,7 +27,7 @@ def stop(references: tuple[str, ...], reason: str, output: str) -> None:
     REF is a run (an id, the beginning of one, @last, or the name of a workflow: all its open runs), or a node (name or
     id). A node finishes or returns its tasks, and leaves the mesh.
     """
-    with open_client() as client:
+    with open_controller() as client:
         _show([each for reference in references for each in _stop(client, reference, reason)], output)
 
 
@@ -41,7 +41,7 @@ def cancel(references: tuple[str, ...], reason: str, output: str) -> None:
 
     RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
     """
-    with open_client() as client:
+    with open_controller() as client:
         _show([each for reference in references for each in _end_runs(client, reference, Stop.CANCEL, reason)], output)
 
 

@@ -13,7 +13,7 @@ Invariants:
 2. A claim is appended directly after the entries that were read before it.
 3. A run with a `start_at` is claimed only when the wall clock of this node shows this time, unless the run must be
    ended. So a wrong clock makes it start early or late, but never twice.
-4. A run of a foreground command is claimed only to cancel it.
+4. A run of a foreground command is claimed only to cancel it, and only if its own node has not done so in time.
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,6 +37,9 @@ from meshflow.protocol.structs import Struct, field
 
 _FIRST_ANSWERS = 3
 """The first look at a run reads its record, its log and its definition; the following ones only more of the log."""
+
+_CANCEL_S = 30.0
+"""The time that the node of a foreground run has to cancel the run."""
 
 
 class ClaimSettings(Struct):
@@ -96,6 +99,7 @@ class Claims:
         self._serving: dict[str, dict[NodeId, None]] = {}
         """The members that may get runs, by the queues that they serve. It is empty until it is needed. With it,
         reading all open runs does not require a check of all members for each run."""
+        self._cancel_seen_at: dict[RunId, float] = {}
         self.pulses = Pulses()
         self.stands_back = False
         self._starts = Agenda()
@@ -135,7 +139,7 @@ class Claims:
         `wall_offset_s`: wall clock minus `now`."""
         if record.run in self._loads or self.stands_back:
             return []
-        if record.foreground and record.stop is not Stop.CANCEL:
+        if record.foreground and not self._is_cancel_overdue(record, now):
             return []
         if record.owner == self.me:
             # A node took it over and died before it changed the record, so all others believe that this node owns it.
@@ -163,6 +167,10 @@ class Claims:
         if start_at <= now + self._settings.scan_s:
             self._starts.schedule(record.run, start_at)
         return []
+
+    def _is_cancel_overdue(self, record: RunRecord, now: float) -> bool:
+        """The node of a foreground run may be gone for good, as after a backup was restored."""
+        return record.stop is Stop.CANCEL and now > self._cancel_seen_at.setdefault(record.run, now) + _CANCEL_S
 
     def suits(self, run: RunId, queue: str, *, is_free: bool) -> bool:
         """Whether this node may own a new run on this queue. With `is_free`, it may also if hashing selects another

@@ -91,6 +91,11 @@ def _up_advice(state: Path) -> str:
     for node in up_nodes(state):
         place = "" if node["host"] in ("", socket.gethostname()) else ", there"
         return f"start the node of {node['host'] or 'this host'} again{place}: meshflow up"
+    from meshflow.store.host_file import history_mark
+    from meshflow.store.location import EMBEDDED_FILE
+
+    if os.path.exists(history_mark(state / EMBEDDED_FILE)):
+        return "start a node: meshflow node      or see what `meshflow run` has kept: meshflow runs"
     return ""
 
 

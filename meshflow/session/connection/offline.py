@@ -1,6 +1,7 @@
 """A mesh whose runs can be read also while none of its nodes is up: from the store of this host.
 
-Invariant: without a node, a request that would write fails as in every other mesh. Only `writable_store` accepts it.
+Invariant: without a node, a request that would write fails as in every other mesh. The exceptions are for the runs
+of `meshflow run`.
 """
 
 import os
@@ -12,7 +13,8 @@ from meshflow.config.config import Config
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.member import Destination
 from meshflow.protocol.messages import Message
-from meshflow.protocol.requests import READS, Answer, Request
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import READS, Answer, AskStop, LoadRun, PauseRun, Request
 from meshflow.session.connection.connect import local_store, open_mesh
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.base import Store
@@ -98,7 +100,16 @@ class OfflineMesh(Mesh):
         """As in the base class. Requests that only read need no node."""
         if all(isinstance(each, READS) for each in requests) and self.is_offline:
             return self.own_store.perform(requests)
+        if requests and all(map(self._is_for_foreground_run, requests)):
+            return self.own_store.perform(requests)
         return super().perform(requests)
+
+    def _is_for_foreground_run(self, request: Request) -> bool:
+        """The private node of such a run finds a stop or a pause in the store."""
+        if not isinstance(request, AskStop | PauseRun) or not self.is_offline:
+            return False
+        (record,) = self.own_store.perform([LoadRun(request.run)])
+        return isinstance(record, RunRecord) and bool(record.foreground)
 
     @property
     def writable_store(self) -> Store:

@@ -44,9 +44,11 @@ def note_cached(store: Store, command: str, blobs: Collection[tuple[RunId, str]]
         store.perform([HISTORY.put(RunId(command), _SINGLE, item, time.time(), blobs={_KEYS_BLOB: keys})])
 
 
-def trim(store: Store, max_runs: int, max_bytes: int, living: Set[str]) -> Counter[str]:
-    """Remove the oldest items beyond the bounds, except those of the `living` commands. A bound of 0 is none. Returns
-    the size of what remains, by command."""
+def trim(
+    store: Store, max_runs: int, max_bytes: int, living: Set[str], used: Set[tuple[RunId, str]] = frozenset()
+) -> Counter[str]:
+    """Remove the oldest items beyond the bounds, except those of the `living` commands, and the `used` blobs of
+    the cache. A bound of 0 is none. Returns the size of what remains, by command."""
     entries = _measured_entries(store, living)
     with_run = (each.value for each in entries if each.value.run and store.perform([LoadRun(each.value.run)])[0])
     protected = {*living, *(each.command for each in islice(with_run, 1))}
@@ -57,7 +59,7 @@ def trim(store: Store, max_runs: int, max_bytes: int, living: Set[str]) -> Count
         run_count += run is not None
         is_old = entry.created_at < time.time() - 2 * PERIOD_S if run is None else 0 < max_runs < run_count
         if command not in protected and (is_old or 0 < max_bytes < total_bytes + size_bytes):
-            requests += _removal(store, entry)
+            requests += _removal(store, entry, used)
             continue
         kept.append(entry)
         sizes[command] += size_bytes
@@ -85,10 +87,13 @@ def _measured_entries(store: Store, living: Set[str]) -> list[Entry[HistoryItem]
     return entries
 
 
-def _removal(store: Store, entry: Entry[HistoryItem]) -> list[Request]:
+def _removal(store: Store, entry: Entry[HistoryItem], used: Set[tuple[RunId, str]]) -> list[Request]:
     command, run, _ = entry.value
     if run is None:
-        return [*(forget_request(*each) for each in _cached_blobs(store, [entry])), catalog.remove(entry.id)]
+        blobs = _cached_blobs(store, [entry])
+        left_bytes = store.blob_bytes(blobs & used) if isinstance(store, SqliteStore) else 0
+        rest = catalog.note_size(entry.id, left_bytes) if left_bytes else catalog.remove(entry.id)
+        return [*(forget_request(*each) for each in blobs - used), rest]
     (record,) = store.perform([LoadRun(run)])
     if not isinstance(record, RunRecord) or record.foreground != command:  # A submitted run has taken the id first.
         return [catalog.remove(entry.id)]

@@ -18,6 +18,8 @@ from meshflow.protocol.requests import (
     Answer,
     CopyBlob,
     CreateRun,
+    FindFile,
+    GetBlob,
     ListNodes,
     ListRuns,
     LoadRun,
@@ -42,6 +44,8 @@ class CommandStore:
         self._store, self._command, self._options = store, command, options
         self.cached: dict[tuple[RunId, str], None] = {}
         """The generations and keys of the blobs that the node has added to the cache."""
+        self.used: set[tuple[RunId, str]] = set()
+        """The same for the blobs that the node has looked for."""
         self.in_use = threading.Lock()
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
@@ -79,6 +83,8 @@ class CommandStore:
                 run
             ):
                 self.cached[run, key] = None
+            case GetBlob(run, key) | FindFile(run, key) if is_generation(run):
+                self.used.add((run, key))
         return request
 
     def _visible(self, request: Request, answer: Answer) -> Answer:

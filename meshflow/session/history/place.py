@@ -45,6 +45,8 @@ class Place(NamedTuple):
     """These two are the settings and variables that lead to these nodes."""
     max_runs: int
     max_bytes: int
+    output_file: str = ""
+    """The file of `-O`."""
 
     @property
     def command_locks(self) -> CommandLocks:

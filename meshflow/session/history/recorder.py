@@ -1,5 +1,6 @@
 """Opens and completes the history in the private node of a command."""
 
+import json
 import os
 import shutil
 import time
@@ -23,13 +24,13 @@ _CLEAN_EVERY_S, _CLEAN_LIMIT_S = 3600.0, 1.0
 
 
 class Recorder:
-    """The history of one command. `options` is as in `CommandStore`.
+    """The history of one command. `options` are the folder, queues, slots and resources of its node.
 
     Raises:
         MeshflowError, OSError: the store cannot be written.
     """
 
-    def __init__(self, place: Place, options: bytes) -> None:
+    def __init__(self, place: Place, options: list[object]) -> None:
         self._place = place
         self._path = sqlite_path(place.url, None) if place.url and not is_mongo(place.url) else None
         with ExitStack() as opened:
@@ -39,7 +40,7 @@ class Recorder:
             if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
                 raise CannotKeep(f"the disk of {self._path} is nearly full")
             self._opened = opened.pop_all()
-        self._view = CommandStore(self._store, place.command, options)
+        self._view = CommandStore(self._store, place.command, json.dumps([*options, place.output_file]).encode())
         self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
 
     def finish(self) -> str:
@@ -52,14 +53,14 @@ class Recorder:
             bound.note_cached(store, place.command, self._view.cached)
             end_runs_of_dead_commands(store, folder, wait_s=0.0)
             living = {place.command, *(each.id for each in CommandLocks.all_in(folder) if not each.has_ended(0.0))}
-            own_bytes = bound.trim(store, place.max_runs, place.max_bytes, living)[place.command]
+            own_bytes = bound.trim(store, place.max_runs, place.max_bytes, living, self._view.used)[place.command]
             if self._path is not None and _is_due(folder / "last.cleaning"):
                 bound.remove_unused(store, _CLEAN_LIMIT_S)
         if not 0 < place.max_bytes < own_bytes:
             return ""
         return (
             f"this run and its cache take {size_text(own_bytes)}, and the history holds {size_text(place.max_bytes)}, "
-            "so they are kept only until the next run has ended; to keep them, raise the setting history.size"
+            "so a later run will remove them; to keep them, raise the setting history.size"
         )
 
 
