@@ -5,6 +5,7 @@ gets the address of its file, so no index can supply another package of that nam
 """
 
 import json
+import re
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -19,7 +20,8 @@ from packaging.utils import parse_wheel_filename
 from meshflow.environments.files import address_of, package_name
 from meshflow.errors import UsageError
 
-_PYPI_FILES = "https://files.pythonhosted.org/"
+_PYPI_FILE = re.compile(r"https://[^/]+/packages/[0-9a-f]{2}/[0-9a-f]{2}/[0-9a-f]{60}/")
+"""The address of a file on PyPI or on a mirror of PyPI."""
 _PROBE = """\
 import json, sys, types
 sys.modules["packaging"] = package = types.ModuleType("packaging")
@@ -96,7 +98,7 @@ def _requirement(
     best = (fitting or sdists)[0]
     direct = f"{name} @ {address(best)}"
     pin = f"{name}=={package['version']}" if "version" in package else direct
-    if not needs_source(name) and _hashes([best]) and address(best).startswith(_PYPI_FILES):
+    if not needs_source(name) and _hashes([best]) and _PYPI_FILE.match(address(best)):
         return pin, pin + _hashes([each for each in wheels if each in fitting or "linux" in address(each)] + sdists)
     return pin, direct + _hashes([best])
 

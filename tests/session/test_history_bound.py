@@ -25,8 +25,8 @@ def add_run(store, name, size_bytes=0, state=State.FAILED):
     store.perform([CreateRun(record, {"data": bytes(size_bytes)})])
 
 
-def command(store, id):
-    return CommandStore(store, id, b"[]")
+def command(store, id, folder="/a"):
+    return CommandStore(store, id, b"[]", folder)
 
 
 def names(store):
@@ -65,3 +65,16 @@ def test_merged_entries_still_bound_the_cache(store):
     assert (len(HISTORY.read(store.perform([HISTORY.all()])[0])), len(cached())) == (101, 200)
     bound.trim(store, 0, 15_000, set())
     assert cached() == [*range(100, 200)]
+
+
+def test_cached_result_is_hidden_only_from_commands_in_other_folders(store):
+    def found(view):
+        return newest(view.perform(lookup_requests("key", time.time())))[0]
+
+    first, copy = command(store, "1"), command(store, "2", "/copy")
+    store.perform(save_requests("key", b"submitted", time.time()))
+    assert found(copy) == b"submitted"
+    first.perform(save_requests("key", b"first", time.time()))
+    assert [*map(found, (command(store, "3"), store, copy))] == [b"first", b"first", None]
+    copy.perform(save_requests("key", b"copy", time.time()))
+    assert [*map(found, (first, copy))] == [None, b"copy"]

@@ -214,11 +214,12 @@ def test_bounds_remove_the_oldest_runs_and_cache_but_nothing_submitted(host):
     assert loads == [False, False, True]
 
 
-@pytest.mark.parametrize("obstacle", ["no folder", "damaged store", "mesh elsewhere"])
+@pytest.mark.parametrize("obstacle", ["no folder", "damaged store", "no server", "mesh elsewhere"])
 def test_run_is_temporary_where_nothing_can_be_kept(host, obstacle):
     host.environment |= {
         "no folder": {"MESHFLOW_STATE_DIR": "/proc/state"},
         "damaged store": {"MESHFLOW_STORE__URL": str(host.write("runs.sqlite", "no database " * 100))},
+        "no server": {"MESHFLOW_STORE__URL": "mongodb://127.0.0.1:1/lightflow?serverSelectionTimeoutMS=30000"},
         "mesh elsewhere": {"MESHFLOW_MESH__CONNECT": "127.0.0.1:1"},
     }[obstacle]
     ended = host.cli("run", "scan", "by=0")

@@ -4,7 +4,8 @@ import json
 import os
 import shutil
 import time
-from contextlib import ExitStack, closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 from meshflow.config.config import Config
@@ -16,11 +17,14 @@ from meshflow.session.history.command_store import CommandStore
 from meshflow.session.history.interrupted import end_runs, end_runs_of_dead_commands
 from meshflow.session.history.locks import CommandLocks
 from meshflow.session.history.place import CannotKeep, Place
-from meshflow.store.base import Store
+from meshflow.store.base import BUSY_S, Store
 from meshflow.store.open import is_mongo, open_store, sqlite_path
 from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
 
 _CLEAN_EVERY_S, _CLEAN_LIMIT_S = 3600.0, 1.0
+
+_REMOTE_ANSWER_S = 3.0
+"""A run does not wait longer for a server, whatever timeout the settings give."""
 
 
 class Recorder:
@@ -35,12 +39,15 @@ class Recorder:
         self._path = sqlite_path(place.url, None) if place.url and not is_mongo(place.url) else None
         with ExitStack() as opened:
             opened.enter_context(place.command_locks.hold_as_node())
-            self._store = opened.enter_context(closing(_open(place)))
-            self._store.perform([RemoveNodes(before=0.0)])  # Changes nothing, but needs the right to write.
+            self._store = _open(place)
+            _check_writing(self._store, _REMOTE_ANSWER_S if self._path is None else BUSY_S)
+            opened.callback(self._store.close)
             if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
                 raise CannotKeep(f"the disk of {self._path} is nearly full")
             self._opened = opened.pop_all()
-        self._view = CommandStore(self._store, place.command, json.dumps([*options, place.output_file]).encode())
+        self._view = CommandStore(
+            self._store, place.command, json.dumps([*options, place.output_file]).encode(), os.getcwd()
+        )
         self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
 
     def finish(self) -> str:
@@ -73,6 +80,17 @@ def _open(place: Place) -> Store:
     config.load_from_dict({"mesh": place.mesh})
     others = {name: value for name, value in os.environ.items() if not name.startswith("MESHFLOW_")}
     return open_mesh(config.settings, environ=others | place.environ)
+
+
+def _check_writing(store: Store, limit_s: float) -> None:
+    """Send a write that changes nothing. A store that does not answer in time is left to the thread."""
+    thread = ThreadPoolExecutor(1)
+    try:
+        thread.submit(store.perform, [RemoveNodes(before=0.0)]).result(limit_s)
+    except TimeoutError:
+        raise CannotKeep(f"the store of your mesh has not answered within {limit_s:g} s") from None
+    finally:
+        thread.shutdown(wait=False)
 
 
 def _is_due(stamp: Path) -> bool:
