@@ -44,7 +44,7 @@ _FORMATS = {
 }
 _EXPECTED = (
     "expected a requirements file (.txt, .in), pyproject.toml, uv.lock, pylock.toml, a conda file (.yml, .yaml), "
-    "the folder of an environment, or here"
+    "the folder of an environment or a project, or here"
 )
 _GROUP_VARIABLES = ("UV_NO_DEV", "UV_NO_GROUP", "UV_NO_DEFAULT_GROUPS")
 _OWN_FOLDER = "file:${FOLDER}/"
@@ -72,6 +72,8 @@ def lock(given: "str | os.PathLike[str]", base_folder: str, *, runs_functions: b
         return Environment(FOLDER, name, name, digest_of(name), PYTHON if runs_functions else "")
     path = Path(os.path.abspath(os.path.join(base_folder, os.path.expanduser(name))))
     try:
+        if (path / "pyproject.toml").is_file() and not is_environment(path):
+            path /= "pyproject.toml"
         if (form := _format_of(path)) and not path.is_dir():
             return _lock_file(name, path, form, runs_functions)
         return _lock_folder(name, path, PYTHON if runs_functions else "")

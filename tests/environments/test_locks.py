@@ -73,6 +73,14 @@ def test_files_as_people_save_them(project: Path, content: bytes) -> None:
     assert locked(project).digest == locked(project, "clean.txt").digest
 
 
+def test_folder_of_a_project_stands_for_its_file(project: Path) -> None:
+    (project / "pyproject.toml").write_text(
+        "[project]\nname = 'p'\nversion = '1'\ndependencies = ['below']\n"
+        "[tool.uv]\nno-index = true\nfind-links = ['wheels']\n"
+    )
+    assert locked(project, ".").digest == locked(project, "pyproject.toml").digest
+
+
 def test_constraints_install_nothing(project: Path, wheels: Path) -> None:
     wheel(wheels, "below", "2.0")
     (project / "c.txt").write_text("below<2\nabsent==1\n")
