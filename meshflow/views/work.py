@@ -39,7 +39,9 @@ def work_of(view: RunView) -> Work:
             if shape.is_builtin:
                 continue
             for task in [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]:
-                if task.state is State.COMPLETED and (task.is_reused or task.outcome.cause is Cause.CACHED):
+                if task.state is State.COMPLETED and (
+                    task.is_reused or task.outcome.cause in (Cause.CACHED, Cause.REUSED)
+                ):
                     kept += 1
                 elif task.attempt and not task.is_reused:
                     ran += 1

@@ -233,6 +233,13 @@ def test_run_with_nothing_to_do_is_one_line(watching: Watching, field: str) -> N
     assert watching.err.getvalue() == "simple completed in 6.000 s, nothing to do, 2 tasks kept\n"
 
 
+def test_row_from_retried_run_counts_as_kept(watching: Watching) -> None:
+    reused = replace(END, reason="kept: from run 1")
+    watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), reused), 0.2)
+    watching.progress.finish(12.0)
+    assert "(0 ran, 1 kept)" in watching.err.getvalue()
+
+
 def test_step_that_works_is_shown_and_counted_beside_kept_one(watching: Watching) -> None:
     redefine(watching, has_files=True)
     watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), KEPT, TaskStarted(1, 1, 1, WORKER)), 0.2)

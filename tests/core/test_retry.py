@@ -22,6 +22,7 @@ from meshflow.protocol.records import (
     State,
     TaskEnded,
     Value,
+    ValuesLost,
 )
 from meshflow.protocol.requests import (
     Answer,
@@ -355,6 +356,22 @@ def test_instances_after_resplit_map_are_renumbered_with_their_keys() -> None:
     small = (Value(b"0"), Value(b"1"))
     assert old.entries("d:1") == [ended(A), ended(B), ended(N, rows=small), replace(ended(N0), task=M0)]
     assert keys(old) == [f"d:1/{M0}.gone/start/1", f"d:1/{M1}.gone/start/1", f"d:1/{M0}/start/1", f"d:1/{M1}/start/1"]
+
+
+def reasons(old: Old) -> dict[str, str]:
+    return {each.task: each.why for each in perform_steps(old.store, old.steps().plan()).again}
+
+
+def test_plan_tells_why_completed_tasks_run_again() -> None:
+    found = reasons(mapped_run([Value(b"0"), Value(b"", "value/row", 70_000)]))
+    assert (found["m[0]"], found["m[1]"]) == ("the inputs of the map were not stored", "did not complete")
+    assert reasons(Old(ends=(*ENDS[:4], ValuesLost((1,)), *ENDS[4:])))["b"] == "its result was lost"
+
+
+def test_advice_for_completed_foreground_run_needs_no_node() -> None:
+    record = workflow_record(state=State.COMPLETED, foreground="command")
+    with pytest.raises(NotRetryable, match=r"nothing to retry.*`meshflow run`"):
+        perform_steps(MemoryStore(), Retry(record, NEW, wire.StoredDefinitions(), WALL).plan())
 
 
 # --- large values ---

@@ -120,6 +120,10 @@ class History:
         is_current = end is not None and end.reopened_count == self._table.reopened.get(task, 0)
         return end if is_current or task in self.instances else None
 
+    def has_lost_result(self, task: int) -> bool:
+        """Whether a task had a result, which was lost and not made again."""
+        return task in self._ends and self.keepable_end(task) is None
+
     def may_have_run(self, task: int) -> bool:
         """Whether a task was sent to a node that has not returned it."""
         return task in self._ran or self._table.tasks[task].attempt > 0

@@ -94,6 +94,7 @@ _OFFERED_COUNT = 256
 _MAX_WARNINGS = 5
 
 _UNSTORED = "its result was not stored"
+_ROWS_UNSTORED = "the inputs of the map were not stored"
 
 _ENTRY_BYTES = 128
 """The approximate size of an entry without its value."""
@@ -263,7 +264,7 @@ class Retry:
             tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), (*self._warnings(), *notes), versions
         )
         if self._has_completed and not plan.again and not self._has_other_result:
-            advice = notes[0] if notes else "to run it again, submit it again"
+            advice = notes[0] if notes else f"to run it again, {restart_advice(self._old)}"
             raise self._refusal(f"it has completed, so there is nothing to retry; {advice}")
         self._check_at_most_once()
         return plan
@@ -345,7 +346,9 @@ class Retry:
         self._has_completed = state is State.COMPLETED
         has_failed_calls = any(note.topic is Topic.FAILED_CALLS for note in read_outcome(self._old).notes)
         if self._has_completed and not (self._revision or self._inspector or self._forced or has_failed_calls):
-            raise self._refusal("it has completed, so there is nothing to retry; to run it again, submit it again")
+            raise self._refusal(
+                f"it has completed, so there is nothing to retry; to run it again, {restart_advice(self._old)}"
+            )
         return started, ends, refused
 
     def _note_request(self, started: DagStarted, at: float) -> None:
@@ -388,7 +391,7 @@ class Retry:
         try:
             return definition_of(run, data if isinstance(data, bytes) else None, self._definitions)
         except PeerError as problem:
-            raise self._refusal(f"{problem}; submit it again") from problem
+            raise self._refusal(f"{problem}; {restart_advice(self._old)}") from problem
 
     def _read_into(self, dag_run: str, reader: History | InstanceResults) -> Steps[None]:
         since = 0
@@ -403,7 +406,7 @@ class Retry:
             for task in range(dag.past.total_count) if dag.ended is None else ():
                 if task not in dag.past.kept:
                     why = dag.rerun.get(task) or stale.get(task)
-                    why = why or (_UNSTORED if task in dag.past.unstored else NOT_COMPLETED)
+                    why = why or _why_open(dag.past, task)
                     yield Rerun(name, dag.past.name(task), why, task in dag.edited)
         if self._revision is not None:
             present = {started.key for started in self._started if started.name in self._dags}
@@ -473,7 +476,7 @@ class Retry:
             if lost := [
                 name for name, value in arguments.items() if is_left_out(value) and (names is None or name in names)
             ]:
-                raise self._refusal(f"its argument {lost[0]!r} is gone; submit it again")
+                raise self._refusal(f"its argument {lost[0]!r} is gone; {restart_advice(self._old)}")
         names = None if names is None else [*names, *self._changed_arguments]
         return self._ledger.replay(self._selection.is_kept, arguments, old, names)
 
@@ -489,21 +492,21 @@ class Retry:
         for key in ("workflow", *(f"dag/{name}" for name in spec.dags)):
             (exists,) = yield from self._ask(CopyBlob(self._new, self._old.run, key))
             if not exists and not spec.loader:  # A loader that has failed has stored nothing.
-                raise self._refusal(f"its definition lacks {key!r}; submit it again")
+                raise self._refusal(f"its definition lacks {key!r}; {restart_advice(self._old)}")
         yield from self._copy_data()
 
     def _copy_data(self) -> Steps[None]:
         (listed,) = yield from self._ask(GetBlob(self._old.run, DATA_KEYS))
         for key in (*listed.decode().split(), DATA_KEYS) if isinstance(listed, bytes) else ():
             if (yield from self._ask(CopyBlob(self._new, self._old.run, key)))[0] is not True:
-                raise self._refusal(f"the data {key!r} of its tasks is gone; submit it again")
+                raise self._refusal(f"the data {key!r} of its tasks is gone; {restart_advice(self._old)}")
 
     def _copy_document(self) -> Steps[None]:
         meta = {"name": self._old.name, "queue": self._old.queue, "start_time": instant(self._wall_at)}
         revision = self._revision
         data, missing = yield from self._data()
         if missing:
-            raise self._refusal(f"values of task {next(iter(missing)).name!r} are gone; submit it again")
+            raise self._refusal(f"values of task {next(iter(missing)).name!r} are gone; {restart_advice(self._old)}")
         if data is not None:
             self._document = {"meta": meta, "data": data}
             return
@@ -513,7 +516,7 @@ class Retry:
         if not exists:
             raise self._refusal(
                 "its document no longer exists, with the data that its tasks have stored "
-                "(it was removed); submit it again"
+                f"(it was removed); {restart_advice(self._old)}"
             )
 
     def _offer_elements(self, dag: OldDag) -> Steps[None]:
@@ -596,7 +599,7 @@ class Retry:
             if data is not None and data.blob:
                 (existed,) = yield from self._copy([data])
                 if not existed and dag.past.has_open_root:
-                    raise self._refusal(f"the data that were given to {name} are gone; submit it again")
+                    raise self._refusal(f"the data that were given to {name} are gone; {restart_advice(self._old)}")
 
     # --- what is written ---
 
@@ -702,6 +705,20 @@ class Retry:
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record
+
+
+def _why_open(past: PreviousDag, task: int) -> str:
+    """Why a task runs again although nothing has changed."""
+    if task in past.unstored:
+        return _ROWS_UNSTORED if task in past.instances else _UNSTORED
+    if task in past.discarded:
+        return _ROWS_UNSTORED
+    return "its result was lost" if task in past.lost else NOT_COMPLETED
+
+
+def restart_advice(run: RunRecord) -> str:
+    """How to start a run anew. The user of `meshflow run` may have no node."""
+    return "start it anew with `meshflow run`" if run.foreground else "submit it again"
 
 
 def is_left_out(argument: object) -> bool:

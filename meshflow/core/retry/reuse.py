@@ -70,6 +70,10 @@ class PreviousDag(Numbering):
         self._open: list[int] = []
         self.unstored: dict[int, None] = {}
         """The tasks that are open because their values are gone."""
+        self.discarded: dict[int, None] = {}
+        """The completed tasks that are open again: those in `unstored`, and those of invariant 3."""
+        self.lost: dict[int, None] = {}
+        """The tasks whose results were lost during the old run."""
         self._parents: dict[int, list[int]] = {}
         self._children: dict[int, list[int]] = {}
         for edge in spec.edges:
@@ -88,6 +92,8 @@ class PreviousDag(Numbering):
                 self._ran[task] = None
             if old in history.row_blobs:
                 self._row_blobs[task] = history.row_blobs[old]
+            if history.has_lost_result(old):
+                self.lost[task] = None
             end = history.keepable_end(old)
             if end is not None and task not in rerun and old not in stale:
                 self._kept[task] = end.state
@@ -194,7 +200,9 @@ class PreviousDag(Numbering):
 
     def _reopen(self, tasks: Iterable[int]) -> None:
         for task in tasks:
-            if self._kept.pop(task, None) is not None:
+            if (state := self._kept.pop(task, None)) is not None:
+                if state is State.COMPLETED:
+                    self.discarded[task] = None
                 self._open.append(task)
                 self._reopen(self.instances.get(task, ()))
                 self._reopen(child for child in self._children.get(task, ()) if task in self._followed.get(child, ()))
