@@ -121,12 +121,18 @@ def read_arguments(pairs: Iterable[str]) -> dict[str, Any]:
 
     Raises: as `parse_pairs` and `read_params`.
     """
+    pairs = list(pairs)
+    for word in pairs:
+        if "=" not in word and word.rstrip("\r").lower().endswith((".yaml", ".yml", ".json", ".toml")):
+            raise click.UsageError(
+                hide_passwords(f"{word!r} is not of the form NAME=VALUE; for a parameter file, write --params {word}")
+            )
     typed = parse_pairs(pairs)
     if not (files := params_files()):
         return typed
-    from meshflow.config.parameter_files import read_files
+    from meshflow.config.parameter_files import CommandArguments
 
-    return read_files(_name_and_file(text.rstrip("\r")) for text in files) | typed
+    return CommandArguments([_name_and_file(text.rstrip("\r")) for text in files], typed)
 
 
 def _name_and_file(text: str) -> tuple[str, str]:

@@ -6,7 +6,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from meshflow.cli.arguments import read_arguments
+from meshflow.cli.arguments import params_files, read_arguments
 from meshflow.cli.base import hint, open_client
 from meshflow.rare_collection import rarely_collected
 
@@ -34,7 +34,12 @@ def load_submission(
         import_module(name)
     rarely_collected.settle()
     connect = partial(open_client, config) if may_connect else None
-    return prepare(config, workflow, arguments, on_load=_warn_of_mistakes, connect=connect, **options)
+    submission = prepare(config, workflow, arguments, on_load=_warn_of_mistakes, connect=connect, **options)
+    if not params_files():
+        return submission
+    from meshflow.client.argument_sources import layers_of, with_sources
+
+    return with_sources(submission, layers_of(arguments))
 
 
 def _warn_of_mistakes(workflow: "Workflow") -> None:

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
+from meshflow.client.argument_sources import RetryArguments, with_sources
 from meshflow.client.dependency_check import Inspector
 from meshflow.client.program_values import ARGUMENT, differing_values, variables_of
 from meshflow.client.resolver import (
@@ -31,7 +32,7 @@ from meshflow.client.resolver import (
 )
 from meshflow.config.document import path_of
 from meshflow.core.retry.changes import DOWNSTREAM, Revision
-from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
+from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out, restart_advice
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
@@ -120,9 +121,11 @@ class PlannedRetry:
                 self.note, self.is_same_code = str(problem), True
                 if arguments:
                     raise NotRetryable(
-                        f"run {old.run} cannot run with other arguments: {problem}; submit it again"
+                        f"run {old.run} cannot run with other arguments: {problem}; {restart_advice(old)}"
                     ) from None
-        self._old_run, self._doubts = old.run, reloader.doubts
+                if reloader.file_notes:
+                    reloader.file_notes = ["Changes of parameter files do not apply to the code of the old run."]
+        self._old_run, self._doubts = old.run, (*reloader.file_notes, *reloader.doubts)
         inspector = None if same_code else _inspector(client, self._submission)
         forced = [again] if isinstance(again, str) else list(again)
         if remake:
@@ -137,7 +140,10 @@ class PlannedRetry:
         )
         self._old, self._forced, self._ignores_changes = old, forced, same_code
         self._changed_arguments = () if revision is None else tuple(revision.changed)
-        self._plan: Plan = perform_steps(client.mesh, self._retry.plan())
+        try:
+            self._plan: Plan = perform_steps(client.mesh, self._retry.plan())
+        except NotRetryable as refusal:
+            raise NotRetryable("\n".join([str(refusal), *reloader.file_notes])) from refusal.__cause__
         self.other_versions: Sequence[str] = self._plan.other_versions
         """The packages and programs with which kept results were made, if other versions would run now."""
         if old.has_parts and not rerun_at_most_once:
@@ -315,9 +321,11 @@ class _Reloader:
         self.submission: Submission | None = None
         self.other_python = ""
         self.doubts: tuple[str, ...] = ()
+        self.file_notes: Sequence[str] = ()
 
-    def revision(self, changes: Mapping[str, Any]) -> Revision:
+    def revision(self, changes: Mapping[str, Any], *, reads_files: bool = True) -> Revision:
         """The submission for the new run. `changes` are arguments that replace those of the old run.
+        `reads_files`: the parameter files of the old run are read again.
 
         Raises:
             _CannotReload: the origin of the workflow is unknown, or no longer exists.
@@ -328,17 +336,19 @@ class _Reloader:
             return self._revision_of_calls(spec)
         submitted = self._submitted()
         with fetched_by(fetcher(self._client, self._old.run)):
-            given = {name: self._argument(name) for name in submitted.given if name not in changes} | dict(changes)
+            sources = spec.argument_sources if spec and reads_files else ()
+            arguments = RetryArguments(submitted, sources, self._argument, changes)
+        self.file_notes = arguments.notes
         declared = Environments(self._old_spec.environment if self._old_spec else "")
         with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
-            packed = self._pack(submitted, given, changes)
+            packed = with_sources(self._pack(submitted, arguments.given, arguments.new), arguments.layers)
         packed = placed_like(packed, self._old_spec, self._client.mesh)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
         if submitted.path and not self._old.source:
-            self._compare_with_program(submission, changes)
-        return _revision(self._client, self._old, submission, self._new, changes)
+            self._compare_with_program(submission, arguments.changed)
+        return _revision(self._client, self._old, submission, self._new, arguments.changed)
 
     def _revision_of_calls(self, spec: WorkflowSpec) -> Revision:
         from meshflow.client.edited_calls import with_edited_modules
@@ -349,7 +359,7 @@ class _Reloader:
         self.doubts = ("The functions of the program itself, and computed values in modules, are those of the run.",)
         return replace(_revision(self._client, self._old, self.submission, self._new, ()), needs_old_data=True)
 
-    def _compare_with_program(self, submission: Submission, changes: Mapping[str, Any]) -> None:
+    def _compare_with_program(self, submission: Submission, changes: Sequence[str]) -> None:
         """Name the values that differ from those of the program that has submitted the old run.
 
         Raises:
@@ -457,7 +467,9 @@ class _Reloader:
             return self._repack(workflow, given, changes, submitted.folder)
         reason = f"{submitted.path} is gone" if submitted.path else "the files of its flow are unknown or gone"
         is_registered = options.registered and self._old.part_of is None
-        advice = f"register {options.registered!r} again, and then retry" if is_registered else "submit it again"
+        advice = (
+            f"register {options.registered!r} again, and then retry" if is_registered else restart_advice(self._old)
+        )
         raise _CannotReload(f"{reason}; to run other code, {advice}")
 
     def _registered_since(self, options: FlowOptions) -> "Flow | FlowOfFlows | None":
@@ -526,7 +538,7 @@ def current_submission(client: "Client", old: RunRecord) -> tuple[Submission | N
     """The current workflow of a run, with its arguments; or None, and the reason. Raises as `_Reloader.revision`."""
     reloader = _Reloader(client, old, old.run)
     try:
-        reloader.revision({})
+        reloader.revision({}, reads_files=False)
     except _CannotReload as problem:
         return None, str(problem)
     return reloader.submission, ""

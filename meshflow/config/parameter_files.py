@@ -8,8 +8,9 @@ import json
 import logging
 import re
 from collections.abc import Callable, Iterable
+from copy import deepcopy
 from os import PathLike
-from os.path import expanduser
+from os.path import expanduser, isfile
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,23 @@ def read_files(files: Iterable[tuple[str, str | PathLike[str]]]) -> dict[str, An
         except RecursionError:
             raise BadDocument(f"{place} is nested too deeply") from None
     return arguments
+
+
+class CommandArguments(dict[str, Any]):
+    """The arguments of a command: those in `files` (see `read_files`), and then `typed`, which override them."""
+
+    def __init__(self, files: Iterable[tuple[str, str]], typed: dict[str, str]) -> None:
+        self.files = [(name, _lasting_path(file), read_files([(name, file)])) for name, file in files]
+        """The parameter, the absolute path and the content of each file. The path of a stream is empty."""
+        self.typed = typed
+        for _, _, content in self.files:
+            _merge(self, deepcopy(content) if len(self.files) > 1 else content)
+        self.update(typed)
+
+
+def _lasting_path(file: str) -> str:
+    path = str(Path(expanduser(file)).absolute())
+    return path if isfile(path) and not path.startswith(("/dev/stdin", "/dev/fd/", "/proc/")) else ""
 
 
 def _parse(text: str, ending: str, place: str) -> Any:

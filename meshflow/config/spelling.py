@@ -24,12 +24,12 @@ class Spelled(str):
 
 class FileValue:
     """A value in a file with parameters. `content` is a scalar, or a list or dictionary of further `FileValue`.
-    `place` names the file in messages."""
+    `place` names the file in messages. Relative paths are made absolute with `folder`; empty: they stay relative."""
 
-    __slots__ = ("content", "place")
+    __slots__ = ("content", "folder", "place")
 
-    def __init__(self, content: Any, place: str) -> None:
-        self.content, self.place = content, place
+    def __init__(self, content: Any, place: str, folder: str = "") -> None:
+        self.content, self.place, self.folder = content, place, folder
 
     @classmethod
     def of(cls, value: Any, place: str) -> Self:

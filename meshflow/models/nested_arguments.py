@@ -37,6 +37,18 @@ _SEPARATORS = (".", "-")
 _log = logging.getLogger(__name__)
 
 
+class ConvertedValue(FileValue):
+    """A value of an earlier run among those of a file. Its `content` needs no conversion."""
+
+    def spelled(self) -> Any:
+        """The value itself."""
+        return self.content
+
+
+class ChangedDefault(FileValue):
+    """A section that only has overrides, so a dictionary keeps the other keys of its default."""
+
+
 class _Place(NamedTuple):
     """Where a value is, and how values there are read."""
 
@@ -54,7 +66,7 @@ class _Place(NamedTuple):
 def resolve(parameters: Parameters, arguments: Mapping[str, Any], *, takes_any: bool, folder: str) -> dict[str, Any]:
     """See `workflow.resolve_arguments`."""
     options = {option.name: option for option in parameters}
-    given = dict(pair for name, value in arguments.items() for pair in _flattened(name, value, options))
+    given = dict(pair for name, value in arguments.items() for pair in flattened(name, value, options))
     for name, value in given.items():
         if isinstance(value, FileValue) and name not in options:
             if not takes_any:
@@ -69,13 +81,13 @@ def resolve(parameters: Parameters, arguments: Mapping[str, Any], *, takes_any: 
     return given
 
 
-def _flattened(name: str, value: Any, known: Collection[str]) -> Iterator[tuple[str, Any]]:
+def flattened(name: str, value: Any, known: Collection[str]) -> Iterator[tuple[str, Any]]:
     """The argument itself; or if it is a section of a file with several parameters, their arguments."""
     if isinstance(value, FileValue) and name not in known:
         for separator in _SEPARATORS if isinstance(value.content, dict) else ():
             if any(each.startswith(name + separator) for each in known):
                 for key, child in value.content.items():
-                    yield from _flattened(f"{name}{separator}{key}", child, known)
+                    yield from flattened(f"{name}{separator}{key}", child, known)
                 return
         if name.startswith(_ANCHOR_PREFIXES) and not any(each.startswith(name[:2]) for each in known):
             return
@@ -116,6 +128,8 @@ def _argument(option: Option, given: Mapping[str, Any], overrides: _Overrides, f
 
 def _build(source: Any, overrides: _Overrides, kind: Any, default: Any, place: _Place) -> Any:
     """The value at one place. `source` is a `FileValue`, or a value that needs no conversion."""
+    if isinstance(source, ConvertedValue):
+        source = source.content
     if () in overrides:
         replaced = _plain(source) if default is None and not place.keeps_spelling else default
         source = _override(overrides[()], kind, replaced, place)
@@ -142,7 +156,8 @@ def _build(source: Any, overrides: _Overrides, kind: Any, default: Any, place: _
     if overrides:
         key = ".".join((place.key, *next(iter(overrides))))
         raise WorkflowArgumentError(f"{key!r} cannot be set, because {place.key!r} has no named parts")
-    return _convert(source, kind, place)
+    value = _convert(source, kind, place)
+    return _absolute(value, source.folder) if source.folder else value
 
 
 def _build_union(source: Any, overrides: _Overrides, kind: Any, default: Any, place: _Place) -> Any:
@@ -172,6 +187,8 @@ def _build_mapping(
 ) -> Any:
     key_kind, value_kind = (*get_args(kind), Any, Any)[:2]
     defaults = default if isinstance(default, Mapping) else {}
+    if isinstance(source, ChangedDefault):
+        content = {**{key: ConvertedValue(each, "") for key, each in defaults.items()}, **content}
     keys, changes = {str(key): key for key in (*defaults, *content)}, {}
     for name, inner in _by_first_key(overrides).items():
         if keys and name not in keys:
@@ -192,6 +209,8 @@ def _build_mapping(
 
 def _mapping_key(key: Any, kind: Any) -> Any:
     """Without a type, keys such as `no` and `1.10` are names."""
+    if type(key) is kind:
+        return key
     return unspelled(key, pick=str) if kind is Any else conversion.convert_to(str(key), kind)
 
 
@@ -337,6 +356,11 @@ def _field_types(kind: Any) -> dict[str, Any]:
     if conversion.is_model(kind) and not kind.__pydantic_root_model__:
         return {key: kind.model_fields[name].annotation for name, key in _aliases(kind).items()}
     return conversion.field_types(get_origin(kind) or kind)
+
+
+def named_parts(value: Any) -> dict[Any, Any] | None:
+    """The items of a mapping or the fields of an object, in a new dictionary; None: the value is neither."""
+    return _field_values(value) if isinstance(value, Mapping) or _field_types(type(value)) else None
 
 
 def _field_values(record: Any) -> dict[Any, Any]:

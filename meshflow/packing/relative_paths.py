@@ -52,6 +52,7 @@ def rebase_for_retry(
         if name not in new
     }
     overridden = {name.partition(".")[0] for name in new} - {*new}  # Their other values were typed in `folder`.
+    overridden |= old.keys()
     arguments = resolve_arguments(
         parameters, {**arguments, **old}, has_dags=True, folder="" if folder in ("", cwd) else cwd
     )

@@ -311,6 +311,19 @@ class Submitted(NamedTuple):
     """The current folder of the submission; empty: it is unknown."""
 
 
+class ArgumentSource(NamedTuple):
+    """A parameter file of a run, or the arguments that were typed in one command (`client/argument_sources.py`)."""
+
+    path: str = ""
+    """The absolute path of the file; empty: the values cannot be read again."""
+    name: str = ""
+    """The parameter that gets the whole file; empty: its keys are the parameters."""
+    folder: str = ""
+    """The current folder of the command."""
+    digests: tuple[tuple[tuple[str, ...], str], ...] = ()
+    """For each value: its parameter with the keys below, and a digest, which is empty for a typed value."""
+
+
 class Placement(NamedTuple):
     """Where the tasks of a run start (`session/runs/placement.py`)."""
 
@@ -365,6 +378,8 @@ class WorkflowSpec(Struct, tag=83):
     """That of the run, which its retries and flows keep. Owners read `DagSpec.priority`."""
     flow: FlowOptions | None = None
     """The options of a flow or a flow of flows, which a retry keeps; None: it is another workflow."""
+    argument_sources: tuple[ArgumentSource, ...] = ()
+    """In the order in which they were given; empty: no parameter file is known."""
 
 
 @reads_older_fields()

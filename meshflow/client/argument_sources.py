@@ -1,0 +1,212 @@
+"""Records which arguments of a run are from parameter files, and gives a retry the current values of these files.
+
+Invariants:
+1. Later sources override single values of earlier sources. Each command adds its files, and then its typed arguments.
+2. An argument is built again only if a file has changed a part of it. Typed values, and those of files that are gone,
+   are taken from the old run.
+3. A relative path starts at the folder of the command that has named its file.
+"""
+
+import hashlib
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from enum import Enum
+from typing import Any
+
+from meshflow.config.parameter_files import CommandArguments, read_files
+from meshflow.config.spelling import FileValue, unspelled
+from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, flattened, named_parts
+from meshflow.packing.submission import Submission
+from meshflow.protocol.graph import ArgumentSource, Submitted
+from meshflow.sources.script import current_folder
+
+_Keys = tuple[str, ...]
+_Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
+"""A source with its current content; None: the old run has its values."""
+
+_MAX_LISTED = 8
+_OLD_RUN = "the old run"
+_EMPTY_SECTION = "{}"
+"""The digest of a section without keys, which overrides nothing."""
+
+
+def with_sources(submission: Submission, layers: Sequence[_Layer]) -> Submission:
+    """The submission with the sources of its arguments, if one of them is a file."""
+    submitted = submission.spec.submitted
+    if submitted is None or not any(source.path for source, _ in layers):
+        return submission
+    sources = [
+        source if content is None else source._replace(digests=tuple(_digests(content, submitted.given)))
+        for source, content in layers
+    ]
+    return submission.with_spec(argument_sources=tuple(sources))
+
+
+def layers_of(arguments: Mapping[str, Any]) -> list[_Layer]:
+    """The sources of the arguments of one command or call."""
+    if not isinstance(arguments, CommandArguments):
+        return [(ArgumentSource(), arguments)] if arguments else []
+    files = [(ArgumentSource(path, name, current_folder()), content) for name, path, content in arguments.files]
+    return [*files, *layers_of(arguments.typed)]
+
+
+class RetryArguments:
+    """The arguments of a retry. `recorded` returns an argument of the old run, and `changes` are given now.
+
+    Raises:
+        UsageError: a parameter file exists, but cannot be read.
+    """
+
+    def __init__(
+        self,
+        submitted: Submitted,
+        sources: Sequence[ArgumentSource],
+        recorded: Callable[[str], Any],
+        changes: Mapping[str, Any],
+    ) -> None:
+        self._known, self._recorded = submitted.given, recorded
+        self._folder = submitted.folder or current_folder()
+        self.notes: list[str] = []
+        """Sentences for the plan."""
+        self.layers = [(each, self._read(each)) for each in sources] or layers_of(dict.fromkeys(self._known))
+        edited = self._edited() if sources else set()
+        self.given: dict[str, Any] = self._rebuild(edited) if edited else {}
+        self.new: dict[str, Any] = {}
+        """The changes that were not merged into an argument of the old run."""
+        self.changed = [*edited, *changes]
+        for key, section in changes.items():
+            for name, value in [*flattened(key, section, self._known)] or [(key, section)]:
+                if _is_section(value) and (name in self.given if name in edited else name in self._known):
+                    old = self.given[name] if name in edited else _file_value(recorded(name))
+                    self.given[name] = _merged(old, self._located(value, current_folder()))
+                else:
+                    self.new[name] = value
+        replaced = {*edited, *self.given, *self.new}
+        self.given = {name: recorded(name) for name in self._known if name not in replaced} | self.given | self.new
+        self.layers += layers_of(changes)
+
+    def _read(self, source: ArgumentSource) -> Mapping[str, Any] | None:
+        if os.path.isfile(source.path):
+            return read_files([(source.name, source.path)])
+        if source.path:
+            self.notes.append(f"{source.path} is gone, so its values are those of the old run.")
+        return None
+
+    def _edited(self) -> set[str]:
+        """The names of the arguments of which a file has changed a value. Adds a note for each changed file."""
+        edited, later = set[str](), set[_Keys]()
+        for source, content in reversed(self.layers):
+            before = dict(source.digests)
+            now = before if content is None else dict(_digests(content, self._known))
+            labels = []
+            for keys in before | now:
+                if before.get(keys) != now.get(keys):
+                    is_overridden = any(keys[: end + 1] in later for end in range(len(keys)))
+                    labels.append(".".join(keys) + " (but it is overridden)" * is_overridden)
+                    if not is_overridden:
+                        edited.add(keys[0])
+            if labels:
+                more = ", ..." * (len(labels) > _MAX_LISTED)
+                self.notes.append(f"{source.path} has changed: {', '.join(labels[:_MAX_LISTED])}{more}.")
+            later.update(keys for keys, digest in now.items() if digest != _EMPTY_SECTION)
+        return edited
+
+    def _rebuild(self, names: Collection[str]) -> dict[str, FileValue]:
+        """These arguments from all sources, except the arguments that no source sets any more."""
+        result = FileValue({}, "")
+        for source, content in self.layers:
+            if content is None:
+                layer = self._recorded_part(source, names)
+            else:
+                pairs = (pair for name, value in content.items() for pair in flattened(name, value, self._known))
+                wanted = FileValue({name: value for name, value in pairs if name in names}, "")
+                layer = self._located(wanted, source.folder)
+            result = _merged(result, layer)
+        return dict(result.content)
+
+    def _recorded_part(self, source: ArgumentSource, names: Collection[str]) -> FileValue:
+        """The values that the old run has at the keys of a source."""
+        digests = {keys: digest for keys, digest in source.digests if keys[0] in names and digest != _EMPTY_SECTION}
+        sections = {keys[:end]: digest for keys, digest in digests.items() for end in range(len(keys))}
+
+        def select(value: Any, keys: _Keys) -> FileValue:
+            if keys in digests or (parts := named_parts(value)) is None:
+                return _file_value(value)
+            inner = {key: (*keys, _key_text(key)) for key in parts}
+            found = {key: select(parts[key], at) for key, at in inner.items() if at in digests or at in sections}
+            return FileValue(found, _OLD_RUN) if sections.get(keys) else ChangedDefault(found, _OLD_RUN)
+
+        used = {keys[0] for keys in digests}
+        return select({name: self._recorded(name) for name in self._known if name in used}, ())
+
+    def _located(self, value: FileValue, folder: str) -> FileValue:
+        """The value of a file that was named in `folder`."""
+        if folder == self._folder:
+            return value
+        content = value.content
+        if isinstance(content, dict):
+            content = {key: self._located(each, folder) for key, each in content.items()}
+        elif isinstance(content, list):
+            content = [self._located(each, folder) for each in content]
+        return FileValue(content, value.place, folder)
+
+
+def _is_section(value: object) -> bool:
+    return type(value) in (FileValue, ChangedDefault) and isinstance(getattr(value, "content", None), dict)
+
+
+class _WholeValue(FileValue):
+    """A recorded dictionary, which replaces an earlier value as a whole."""
+
+
+def _file_value(value: Any) -> FileValue:
+    """A recorded value. Its form for documents is converted like the content of a JSON file."""
+    if not _is_plain(value):
+        return ConvertedValue(value, _OLD_RUN)
+    return _WholeValue(FileValue.of(value, _OLD_RUN).content, _OLD_RUN)
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) in (dict, list):
+        return all(map(_is_plain, value.values() if isinstance(value, dict) else value))
+    return value is None or type(value) in (str, int, float, bool)
+
+
+def _merged(earlier: FileValue | None, later: FileValue) -> FileValue:
+    """Merge a section key by key, and replace any other value."""
+    if earlier is None or not _is_section(later) or (parts := named_parts(earlier.content)) is None:
+        return later
+    if isinstance(earlier, ConvertedValue):
+        parts = {key: _file_value(each) for key, each in parts.items()}
+    keys = {_key_text(key): key for key in parts}
+    for key, value in later.content.items():
+        own = keys.get(_key_text(key), key)
+        parts[own] = _merged(parts.get(own), value)
+    place = earlier.place if later.place == _OLD_RUN else later.place
+    return ChangedDefault(parts, place) if isinstance(earlier, ChangedDefault) else FileValue(parts, place)
+
+
+def _key_text(key: object) -> str:
+    return str(key.value if isinstance(key, Enum) else key)
+
+
+def _digests(arguments: Mapping[str, Any], known: Collection[str]) -> Iterator[tuple[_Keys, str]]:
+    """See `ArgumentSource.digests`. `known` has the names of the arguments of the run."""
+    for name, value in arguments.items():
+        if isinstance(value, FileValue):
+            for parameter, part in flattened(name, value, known):
+                yield from _file_digests((parameter,), part)
+        else:
+            owner = max((each for each in known if f"{name}.".startswith(f"{each}.")), key=len, default=name)
+            yield (owner, *name[len(owner) :].split(".")[1:]), ""
+
+
+def _file_digests(keys: _Keys, value: FileValue) -> Iterator[tuple[_Keys, str]]:
+    if not isinstance(value.content, dict):
+        text = ascii(unspelled(value.spelled(), pick=lambda each: (str(each),)))  # `1` differs from `"1"`.
+        yield keys, hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+    elif not value.content:
+        yield keys, _EMPTY_SECTION
+    else:
+        for key, each in value.content.items():
+            yield from _file_digests((*keys, str(key)), each)
