@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -85,8 +85,8 @@ def run(
     is_remote = has_connect_option()
     _check_options(output_file, {"slots": slots, "temporary": temporary or None, **resources} if is_remote else {})
     part = Part.of(only, until, again)
-    options: dict[str, Any] = {"queue": queue, "environment": environment, "may_connect": is_remote}
-    load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more], **options)
+    load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more])
+    load = partial(load, queue=queue, environment=environment, may_connect=is_remote)
     if dry_run or adopt:
         show_plan(load(load_config()), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
