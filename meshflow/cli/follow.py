@@ -40,10 +40,12 @@ def follow_run(
     err: IO[str] | None = None,
     check: "Callable[[RunView], None] | None" = None,
     on_end: "Callable[[RunView], None] | None" = None,
+    repeats_error: bool = True,
 ) -> State:
     """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
     progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
     time limit. `check` is called again and again until the end, and `on_end` before the last line is printed.
+    `repeats_error` is as in `Progress.finish`.
 
     Raises:
         WaitTimeout: the time is over; the run continues.
@@ -81,7 +83,7 @@ def follow_run(
         if display is None:
             print_json(run_document(run.record), is_stream=True)
         else:
-            display.finish(ended_at)
+            display.finish(ended_at, repeats_error=repeats_error)
     return subscription.view.state
 
 

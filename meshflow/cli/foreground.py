@@ -54,7 +54,12 @@ def follow_here(
     go_on = f"finished tasks are kept; to run the rest: meshflow retry {run.id}"
     try:
         state = follow_run(
-            run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
+            run,
+            output,
+            timeout_s,
+            check=check,
+            on_end=lambda view: report_result(run, view, path, output),
+            repeats_error=False,
         )
     except KeyboardInterrupt:
         if gives_hints:
@@ -77,7 +82,9 @@ def follow_on_mesh(run: "RunHandle", output: str, path: Path | None, timeout_s: 
     """As `follow_here`, for a run on the mesh at `connect`. That run continues without the command."""
     program = f"meshflow --connect {shlex.quote(connect)}"
     try:
-        state = follow_run(run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output))
+        state = follow_run(
+            run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output), repeats_error=False
+        )
     except KeyboardInterrupt:
         hint(f"the run continues; to end it: {program} cancel {run.id}")
         raise

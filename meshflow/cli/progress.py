@@ -42,6 +42,8 @@ _CHECK_S = 10.0
 
 _MAX_NAMED = 3
 
+_MAX_LINES_AFTER_ERROR = 12
+"""If more have followed the traceback for which a run has failed, it is printed again at the end."""
 
 _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
@@ -98,8 +100,9 @@ class Progress:
         self._held: dict[tuple[str, str], tuple[JobEvent, float]] = {}
         """The starts that are held back, with their times."""
         self._hold_s = _CHECK_S
-        self._traced: set[str] = set()
-        """The tracebacks that were printed."""
+        self._line_count = 0
+        self._traced: dict[str, int] = {}
+        """`{traceback: the number of lines before its end}`."""
 
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
@@ -117,6 +120,7 @@ class Progress:
             self._release((update.dag, update.task))
             self.clear()
             self._flush()
+            self._line_count += 1
             echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
         elif update.type == JobType.Task and update.word in _PRINTED_EVENTS:
             self._show_task(update, now)
@@ -144,13 +148,11 @@ class Progress:
         if event.word != "noted":
             self._release(key)
         self._add(f"{self._task(event)} {self._outcome(event)}{count}", now)
-        self._show_traceback(event_outcome(event).details)
-
-    def _show_traceback(self, traceback: str) -> None:
-        if traceback and traceback not in self._traced:
+        if (traceback := event_outcome(event).details) and traceback not in self._traced:
             self._flush()
             echo(traceback, file=self._err)
-            self._traced.add(traceback)
+            self._line_count += traceback.count("\n") + 1
+            self._traced[traceback] = self._line_count
 
     def _release(self, key: tuple[str, str]) -> None:
         """Print the start of this task, if it is held back."""
@@ -217,13 +219,16 @@ class Progress:
         self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self._print(self._problem or "the mesh answers again", now)
 
-    def finish(self, now: float) -> None:
-        """Print how the run ended."""
+    def finish(self, now: float, *, repeats_error: bool = True) -> None:
+        """Print how the run ended. `repeats_error`: with its traceback, if that has scrolled away."""
         self.clear()
         view = self._view
         for sentence in notes.sentences(view.task_notes):
             echo(f"note: {sentence}", file=self._err)
-        self._show_traceback(view.outcome.details)
+        traceback = view.outcome.details
+        lines_after = self._line_count - self._traced.get(traceback, 0)
+        if traceback and lines_after > _MAX_LINES_AFTER_ERROR and (repeats_error or traceback not in self._traced):
+            echo(traceback, file=self._err)
         reason = f": {view.outcome.summary}" if view.reason else ""
         work = work_of(view)
         counts, worked = view.counts, work.ran + work.kept
@@ -288,6 +293,7 @@ class Progress:
     def _add(self, text: str, now: float) -> None:
         self.clear()
         self._printed_at = max(self._printed_at, now)
+        self._line_count += 1
         line = f"{now - self._started_at:8.3f} s  {text}"
         if self._is_terminal or not line.isprintable():
             self._flush()

@@ -171,7 +171,7 @@ def test_interrupting_result_iterator_cancels_calls(calls: Calls) -> None:
 
 
 def test_typed_options_match_call_options_fields() -> None:
-    *plain, last, _home, _environment = [field.name for field in fields(CallOptions)]
+    *plain, last, _home, _environment, _explicit = [field.name for field in fields(CallOptions)]
     assert (list(Options.__annotations__), last) == ([*NeedOptions.__annotations__, *plain], "resources")
 
 

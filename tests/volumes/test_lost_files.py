@@ -152,7 +152,7 @@ def test_a_run_remembers_unwritten_outputs_and_tells_of_edits(tmp_path: Path) ->
         (project / name).write_text(text)
 
     def meshflow(*arguments: str) -> str:
-        command = [sys.executable, "-m", "meshflow", "run", str(project / "flow.py"), *arguments]
+        command = [sys.executable, "-m", "meshflow", "run", "--temporary", str(project / "flow.py"), *arguments]
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
         return done.stdout + done.stderr
 

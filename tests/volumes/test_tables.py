@@ -337,6 +337,15 @@ def test_run_warns_once_of_partners_when_it_looks_for_steps_that_need_nothing(la
         "    ShellTask('call', 'true').map(pairs)\n"
         "    ShellTask('huge', 'true', memory='900 TB').map([{'sample': 'T1'}])\n",
     )
-    command = [sys.executable, "-m", "meshflow", "run", str(lab.folder / "wide.py"), "--only", "sample=T2"]
+    command = [
+        sys.executable,
+        "-m",
+        "meshflow",
+        "run",
+        "--temporary",
+        str(lab.folder / "wide.py"),
+        "--only",
+        "sample=T2",
+    ]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S)
     assert ended.stderr.count("--only also takes sample=N2") == 1, ended.stderr

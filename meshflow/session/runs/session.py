@@ -16,7 +16,6 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
 from meshflow.moved import former_names
-from meshflow.network.folder import state_path
 from meshflow.protocol.graph import Placement
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
@@ -27,7 +26,6 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription
-from meshflow.session.history import locks
 from meshflow.session.runs.handle import RetryPlan, RunHandle
 from meshflow.system.platforms import IS_LINUX
 from meshflow.views.nodes import NodeReport
@@ -98,6 +96,9 @@ class Session:
 
     def _end_interrupted_runs(self, mesh: Mesh) -> None:
         """The runs of a `meshflow run` that was killed with its node would otherwise seem to be running."""
+        from meshflow.network.folder import state_path  # A client of the page has no ZeroMQ.
+        from meshflow.session.history import locks
+
         with suppress(MeshflowError):  # The next client tries again.
             state = state_path(self.config.settings.mesh.name, os.environ)
             if locks.has_commands(state):
