@@ -53,14 +53,7 @@ def follow_here(
     gives_hints = is_kept and output == "text"
     go_on = f"finished tasks are kept; to run the rest: meshflow retry {run.id}"
     try:
-        state = follow_run(
-            run,
-            output,
-            timeout_s,
-            check=check,
-            on_end=lambda view: report_result(run, view, path, output),
-            repeats_error=False,
-        )
+        return _follow(run, output, path, timeout_s, "meshflow" if is_kept else "", check)
     except KeyboardInterrupt:
         if gives_hints:
             hint(go_on)
@@ -73,26 +66,28 @@ def follow_here(
             f"{run.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as long as the "
             "command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
         ) from None
-    if gives_hints and state is State.FAILED:
-        _show_next_steps("meshflow", run)
-    return state
 
 
 def follow_on_mesh(run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, connect: str) -> State:
     """As `follow_here`, for a run on the mesh at `connect`. That run continues without the command."""
     program = f"meshflow --connect {shlex.quote(connect)}"
     try:
-        state = follow_run(
-            run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output), repeats_error=False
-        )
+        return _follow(run, output, path, timeout_s, program)
     except KeyboardInterrupt:
         hint(f"the run continues; to end it: {program} cancel {run.id}")
         raise
-    if output == "text" and state is State.FAILED:
-        _show_next_steps(program, run)
-    return state
 
 
-def _show_next_steps(program: str, run: "RunHandle") -> None:
-    for purpose, command in (("see why", "explain"), ("look inside", "debug"), ("after a fix", "retry")):
-        hint(f"{purpose + ':':13}{program} {command} {run.id}")
+def _follow(
+    run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, program: str, check: Check | None = None
+) -> State:
+    """`program` begins the commands that help after a failure; empty: there are none. The last line is the one with
+    the error, because scripts read that line."""
+
+    def on_end(view: "RunView") -> None:
+        report_result(run, view, path, output)
+        if program and output == "text" and view.state is State.FAILED:
+            for purpose, command in (("see why:", "explain"), ("look inside:", "debug"), ("after a fix:", "retry")):
+                hint(f"{purpose:13}{program} {command} {run.id}")
+
+    return follow_run(run, output, timeout_s, check=check, on_end=on_end, repeats_error=False)

@@ -214,7 +214,7 @@ def test_run_gives_the_exit_code_of_the_run(mesh: RealMesh) -> None:
     result = mesh.cli("run", "failing")
     assert result.returncode == 3
     assert result.stderr.count("Traceback") == 1, "it is told once"
-    assert result.stderr.splitlines()[-4].endswith("task 't' failed: ValueError: the detector is off")
+    assert result.stderr.splitlines()[-1].endswith("task 't' failed: ValueError: the detector is off")
 
 
 def test_run_timeout_ends_run_and_exits_6(mesh: RealMesh) -> None:

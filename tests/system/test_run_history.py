@@ -92,7 +92,7 @@ def test_failure_is_explained_and_retried_without_a_node(host):
     failed = host.cli("run", "scan", "by=0", "--slots", "1")
     ((run, queue),) = [(each["id"], each["queue"]) for each in runs(host)]
     assert (failed.returncode, failed.stderr.count("Traceback"), queue) == (3, 1, "workflow")
-    assert failed.stderr.endswith(f"meshflow retry {run}\n")
+    assert failed.stderr.splitlines()[-2].endswith(f"meshflow retry {run}")
     explained = host.cli("explain")
     assert "ZeroDivisionError" in explained.stdout
     assert explained.stderr == ""

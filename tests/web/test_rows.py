@@ -289,7 +289,7 @@ def test_a_failed_run_prints_its_rows_and_then_its_error(mesh: RealMesh, tmp_pat
     script = str(mesh.work / "fits.py")
     run = mesh.cli("run", script, "bad=S41", "--keep-going", "--slots", "2", "--memory", "8GB", cwd=tmp_path)
     assert re.search(rf"fit\[1\] +sample=S41 +failed +{ERROR}", run.stdout), run.stderr
-    *_, end, explain, _debug, _retry = run.stderr.splitlines()
+    *_, explain, _debug, _retry, end = run.stderr.splitlines()
     assert run.stderr.count("raise RuntimeError") == 1
     assert (end.startswith("fits failed"), ERROR in end, "meshflow explain" in explain) == (True, True, True)
 
