@@ -13,9 +13,11 @@ from meshflow.replication.admin import open_replicated
 from meshflow.replication.certificates import certificates
 from meshflow.store.base import Store
 from meshflow.store.location import read_location
+from meshflow.testing.chaos import evidence
+from meshflow.testing.chaos.experiment import POLL_S, RECOVERY_S
 from meshflow.testing.chaos.faults import ActiveFault, lose
 from meshflow.testing.chaos.half_broken import HalfBrokenExperiment
-from meshflow.testing.chaos.history import Applied, Proved
+from meshflow.testing.chaos.history import Applied, Proved, Written
 from meshflow.testing.chaos.hosts import Host
 from meshflow.testing.chaos.schedule import Fault, Round, Victim
 from meshflow.testing.chaos.three_hosts import NAMES, WRITER, ThreeHosts
@@ -42,8 +44,10 @@ class ReplicatedExperiment(ThreeHosts):
         return open_replicated(read_location(self._hosts.store.state), files)
 
     def _play(self, round_: Round) -> str:
+        began_at = time.monotonic()
         self._submit(round_, (WRITER, WRITER, *round_.before[:_MIX_COUNT]))
         time.sleep(round_.lead_s)
+        self._await_write(began_at)
         victim = self._victim(round_)
         at = time.monotonic()
         fault = lose(round_.fault, victim)
@@ -54,6 +58,13 @@ class ReplicatedExperiment(ThreeHosts):
             self._reconnect()
         what = f"{round_.fault.value} of {victim.name} ({round_.victim.value}) for {away_s:.1f} s"
         return f"{what}; the set was whole {repair_s:.1f} s later"
+
+    def _await_write(self, since: float) -> None:
+        """On a busy machine, no run may be working yet. The fault would then interrupt nothing."""
+        while time.monotonic() < since + RECOVERY_S:
+            if any(isinstance(note, Written) and note.at > since for note in evidence.notes(self._folder)):
+                return
+            time.sleep(POLL_S)
 
     def _hold(self, round_: Round, fault: ActiveFault) -> float:
         """Keep the host away until the runs have ended, and bring it back. Returns the seconds until then."""
