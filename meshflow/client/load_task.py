@@ -56,6 +56,7 @@ from meshflow.sources.importer import Origin, activate
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.stored_script import StoredScript
+from meshflow.tasks.script_selection import with_possible_scripts
 
 LOADER = "_load"
 """The name of this task and of its dag."""
@@ -96,6 +97,10 @@ def with_loader(
             submission.environments.setting(spec.environment, "", runs_functions=True)
     queues = [task.queue for dag in submission.dags.values() for task in dag.spec.tasks]
     queue = "task" if "task" in queues or not queues else queues[0]  # Its nodes have the packages of the workflow.
+    if isinstance(recipe.workflow, Workflow) and recipe.code is not None:
+        whole = with_possible_scripts(recipe.workflow, recipe.code)
+        recipe = recipe._replace(code=whole)
+        submission = replace(submission, snapshot=whole.snapshot, origin=whole.origin)
     code = None
     task: LoadTask
     if not isinstance(recipe.workflow, Workflow):
@@ -250,7 +255,7 @@ class LoadScript(LoadTask):
         assert recipe.code is not None
         assert submitted is not None
         self._path, self._dotted, self._source = str(script.path), submitted.module, script.source
-        self._snapshot: Snapshot | None = submission.snapshot
+        self._snapshot: Snapshot | None = submission.snapshot and replace(submission.snapshot, pinned=None)
         self._clears, self._is_warm = submission.spec.clear_data_store, recipe.code.is_warm
         self._environment: dict[str, str] = script.environment
         """The variables that the script had set. They may be from a file `.env` that is not on the node."""

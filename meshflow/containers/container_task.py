@@ -13,6 +13,7 @@ from meshflow.config.durations import Duration
 from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount
 from meshflow.containers.running import find_runtime, run_container
 from meshflow.containers.runtimes import is_path, reads_variable
+from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.models import job_needs
@@ -20,7 +21,7 @@ from meshflow.models.job_needs import PerElement
 from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
 from meshflow.system.bash_syntax import shell_for
 from meshflow.system.process_group import Sink, StopSignal
-from meshflow.tasks.command_step import Command, CommandStep, Execute
+from meshflow.tasks.command_step import Command, CommandStep, Execute, Launch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
@@ -41,6 +42,8 @@ class ContainerTask(CommandStep):
 
     KINDS = ("docker",)
     _FOLDER_OPTION = "workspace"
+    _script_mounts: Sequence[Mount] = ()
+    """The submitted scripts that the running attempt cannot get through a new working folder."""
 
     def __init__(  # type: ignore[misc]  # Here `memory` and `cpus` are limits too.
         self,
@@ -131,6 +134,25 @@ class ContainerTask(CommandStep):
         return {"python": "python", "java": "java", **super()._vars}
 
     @contextmanager
+    def _launching(self, commands: Sequence[Command]) -> Iterator[Launch]:
+        from meshflow.tasks.script_launch import UsedScripts  # Few steps need it.
+
+        used = UsedScripts(self, commands)
+        targets = {f"{used.scripts.project}/{key}": key for key in used.absolute}
+        for key in () if self._workspace is None else used.relative:
+            with observer.paused():
+                if not used.scripts.is_at(key, os.path.join(self._workspace or "", used.from_start(key))):
+                    targets[f"{WORKSPACE}/{used.from_start(key)}"] = key
+        self._script_mounts = [Mount(f"{used.scripts.folder}/{key}", target) for target, key in targets.items()]
+        if self.has_files or self._workspace is not None:
+            yield Launch(commands, used.relative)
+            return
+        with working_folder() as folder:
+            used.copy_to(folder)
+            with retain_on_failure(self.name, folder, {folder / key for key in used.keys}.__contains__):
+                yield Launch(commands, folder=folder)
+
+    @contextmanager
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
         image = self._image or self.flow_image
         if image is None:
@@ -157,6 +179,7 @@ class ContainerTask(CommandStep):
                 Mount(folder, WORKSPACE, is_writable=True),
                 *(each for each in linked if each.target not in targets),
                 *self._mounts,
+                *(each for each in self._script_mounts if each.target not in targets),
             ),
             env=self._env,
             user_id=os.geteuid(),

@@ -4,6 +4,7 @@ They differ only in their `View`: in what they can look at, and how.
 """
 
 import os
+import sys
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple, assert_never
@@ -147,5 +148,7 @@ def current_state(dependency: Dependency, code: CodeVersion) -> str:
             return states.folder_state(path, dependency.detail, code.entries_of(dependency.name))
         case Kind.TREE:
             return states.tree_state(path)
+        case Kind.READ if not dependency.name.startswith("/") and " " not in dependency.state:
+            return states.file_state(path, sys.maxsize)  # A script in a snapshot has a digest, however large it is.
         case _:
             return states.file_state_like(path, dependency.state)

@@ -262,7 +262,7 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
             if referenced.patterns:
                 recording.events += _current_folder(POSSIBLE)
             recording.conditions.append((is_used, current[0]))
-    if referenced.imports_anything:
+    if referenced.imports_anything and not recording.has_known_modules:
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
 
 

@@ -362,6 +362,14 @@ class Observer:
         if not self.is_tracing:
             self.record_command([sys.executable, "-", *(text for text, _ in cells)], folder, os.environ)
 
+    def record_scripts(self, scripts: Mapping[str, Dependency], *, are_all: bool = False) -> None:
+        """The task uses submitted scripts in place of the files at these paths. `are_all`: its programs import no
+        module of the snapshot that they do not name."""
+        if self._recording is not None:
+            self._recording.scripts.update(scripts)
+            self._recording.has_known_modules |= are_all
+            self.add(*scripts.values())
+
     def record_command(self, words: Sequence[str], folder: str, environment: Mapping[str, str]) -> None:
         """The task is about to start a program in a folder, where the observer does not see it."""
         if self._recording is not None:

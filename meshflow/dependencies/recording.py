@@ -52,6 +52,10 @@ class Recording:
         """Whether it has started programs or loaded libraries, which cannot be observed."""
         self.programs: dict[tuple[tuple[str, ...], tuple[tuple[str, str], ...], str], None] = {}
         """The code, the packages and the PATH of each command."""
+        self.scripts: dict[str, Dependency] = {}
+        """The submitted scripts, by the paths on this host for which they stand."""
+        self.has_known_modules = False
+        """Whether its programs are known to import only the modules that they name."""
         self.has_forks = False
         self.is_traced = False
         """Whether its programs must run under `strace`."""
@@ -234,6 +238,9 @@ class Recording:
             is_known = name in logs or (Kind.READ, name, "") in found or (Kind.WROTE, name, "") in found
             if not is_known and (used := self._reference_dependency(name, code)):
                 found.setdefault((used.kind, name, ""), used)
+        for path in self.scripts:
+            found.pop((Kind.READ, path, ""), None)
+            found.pop((Kind.EXISTS, path), None)
         return _limit_size(self._with_effects([*found.values()], code), code)
 
     def _start_write_count(self) -> None:

@@ -80,7 +80,9 @@ class ShippedFlow:
         flow = cls(workflow.name, dags, workflow.parameters)
         if workflow.script is None:
             return flow
-        frozen = FrozenScript.of(workflow, declared.locks)
+        from meshflow.tasks.script_selection import with_possible_scripts  # Only a registration needs it.
+
+        frozen = FrozenScript.of(workflow, declared.locks, with_possible_scripts)
         if frozen.used_files and flow._runs_by_value:
             # A module that reads a relative path at its import would fail in the folder of a node.
             with TemporaryDirectory(prefix="meshflow-") as elsewhere, working_in(elsewhere):

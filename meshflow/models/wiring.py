@@ -204,6 +204,8 @@ class Wiring:
         """They give the tasks the values of their calls back."""
         self.defaults: Mapping[str, Any] = {}
         """The options of the tasks that are called now, unless they have their own."""
+        self.function: object = None
+        """The outermost workflow function."""
         self.volumes: list[object] = []
         """Those of its steps."""
         self.arguments: Mapping[str, Any] = {}

@@ -101,6 +101,7 @@ class WorkflowFunction(Generic[P]):
             with outer.with_defaults(self.defaults, bound.arguments):
                 return self.function(*arguments, **keywords)
         with record_wiring(self.name, sys._getframe()) as wiring, wiring.with_defaults(self.defaults):
+            wiring.function = self.function
             plain = {name: value for name, value in bound.arguments.items() if isinstance(value, str | int | float)}
             defaults = {option.name: option.default for option in self.parameters}
             wiring.chosen = {name: value for name, value in plain.items() if str(value) != str(defaults.get(name))}

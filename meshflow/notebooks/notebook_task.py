@@ -6,6 +6,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, BinaryIO, Unpack
 
@@ -27,6 +28,8 @@ from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.sources import importer
+from meshflow.sources.project import key_in
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
@@ -38,6 +41,9 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import Variables
 from meshflow.volumes import diversion
+from meshflow.volumes.keys import ALL, covers
+
+_OF_SUBMISSION = ("_submitted_code", "_submitted_notebook", "_submitted_cells")
 
 
 class NotebookTask(Step):
@@ -51,6 +57,9 @@ class NotebookTask(Step):
     _FOLDER_OPTION = "workspace"
     _submitted_code = ""
     """The digest of its code cells on the host of the submission; empty: they are unknown."""
+    _submitted_notebook = ""
+    """The key of the notebook among the submitted scripts; empty: the notebook is read on the node."""
+    _submitted_cells: object = None
 
     def __init__(
         self,
@@ -73,7 +82,8 @@ class NotebookTask(Step):
 
         Args:
             name: Unique within its dag.
-            notebook: Its path on the node, relative to the workspace. The file is not changed.
+            notebook: Its path, relative to the workspace or the project folder. A notebook of the project is sent with
+                the run, and any other is read on the node. The file is not changed.
             output: The path of the executed notebook, relative to the workspace; None: `x.out.ipynb` for `x.ipynb`.
                 `$name` is replaced by a value of the run, so that each run can have its own report.
             params: Values by name; or only names, whose values are searched where the task runs: in the executor, the
@@ -87,7 +97,7 @@ class NotebookTask(Step):
                 node.
             runtime: The runtime of the container, as for a `ContainerTask`.
             workspace: The working folder of the notebook; None: the working directory of the node. A task with files
-                works in a new folder, so the notebook must be among its `inputs`, or have an absolute path.
+                works in a new folder.
             env: Environment variables for the kernel, in addition to those of the executor and the node, or the image.
             executor: An executor of the kind `notebook`, with an image `nbdocker`; None: the default one.
             **options: The options of `Step`. With files, the executed notebook is saved on the volume, even if a cell
@@ -140,7 +150,45 @@ class NotebookTask(Step):
         """As `cache_inputs`."""
         return {"its notebook": (self._notebook, self._cells_on_node()), **super().receipt_values(data, store)}
 
+    @property
+    def _saved_names(self) -> list[FileName]:
+        return [*super()._saved_names, self._output]
+
+    def _foreseen_commands(self, values: Mapping[str, object]) -> list[Sequence[str]]:
+        return [("python", self._notebook)]
+
+    def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
+        super()._take_scripts(scripts, folder)
+        project, _, keys = scripts
+        key = key_in(project, os.path.normpath(Path(project, self._workspace or "", self._notebook)))
+        if key in keys:
+            self._submitted_notebook, self._submitted_cells = key, _code_cells(Path(folder, key))
+
+    def _use_scripts(self) -> tuple[Collection[str], dict[str, str]]:
+        """Record the scripts and modules that the submitted notebook uses. Returns their keys, and the variables with
+        which the kernel finds the modules beside the notebook."""
+        from meshflow.dependencies.scripts import NOWHERE, ScriptReader  # Few notebooks need it.
+
+        scripts, notebook = self._submitted_scripts(), self._submitted_notebook
+        start = self._start_in(scripts.project, scripts.folder) or NOWHERE
+        with observer.paused():
+            reader = ScriptReader(start, self._env, scripts.folder)
+            keys = reader.read([("python", f"{scripts.folder}/{notebook}")]).intersection(scripts.keys) - {notebook}
+            used = {f"{scripts.folder}/{key}": scripts.dependency(key) for key in sorted(keys)}
+        observer.record_scripts(used, are_all=self.has_files and not reader.found.imports_anything)
+        beside = os.path.dirname(notebook)
+        if not any(key.startswith(f"{beside}/") for key in keys) or importer.active is None:
+            return keys, {}
+        on_node = f"{importer.active.python_path}:{scripts.folder}/{beside}"
+        return keys, {"PYTHONPATH": on_node if self._image is None else beside}
+
     def _cells_on_node(self) -> object:
+        if self._submitted_notebook:
+            is_relative = not os.path.isabs(self._notebook)
+            is_input = is_relative and any(
+                covers(name, self._submitted_notebook) for name in {*self.declared_inputs} - {ALL}
+            )
+            return None if is_input else self._submitted_cells
         is_input = self.has_files and not os.path.isabs(self._notebook)
         return None if is_input else _code_cells(Path(self._workspace or "").absolute() / self._notebook)
 
@@ -150,7 +198,9 @@ class NotebookTask(Step):
 
     def fingerprint_parts(self) -> dict[str, object]:
         """As for all tasks, with the code of the notebook, if the file exists on the host of the submission."""
-        parts = {name: value for name, value in super().fingerprint_parts().items() if name != "_submitted_code"}
+        parts = {name: value for name, value in super().fingerprint_parts().items() if name not in _OF_SUBMISSION}
+        if self._submitted_notebook:
+            return parts | {"notebook": self._submitted_cells}
         return parts | {"notebook": _code_cells(Path(self._workspace or "").absolute() / self._notebook)}
 
     def _command_reach(self) -> Reach | None:
@@ -187,9 +237,14 @@ class NotebookTask(Step):
         files = self.files(data, store)
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
-        if self._submitted_code and self._code_digest() not in ("", self._submitted_code):
+        scripts, env = self._use_scripts() if self._submitted_notebook else ((), {})
+        if (
+            not self._submitted_notebook
+            and self._submitted_code
+            and self._code_digest() not in ("", self._submitted_code)
+        ):
             task_notes.add(Note(Topic.OTHER_NOTEBOOK, self._notebook))
-        with self._staged(data, files, report=output) as (staged, log):
+        with self._staged(data, files, report=output, scripts=scripts) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 is_diverted = diversion.volume is not None and (staged is None or os.path.isabs(output))
@@ -199,11 +254,13 @@ class NotebookTask(Step):
                     workspace,
                     self._kernel,
                     self._results,
-                    self._env,
+                    env | self._env,
                     self._linked_folders(staged),
                 )
-                self._prepare(workspace / self._notebook, session, self._values(variables))
-                observer.record_notebook(_code_cells(workspace / self._notebook) or (), str(workspace))
+                with observer.paused() if self._submitted_notebook else nullcontext():  # Only its code cells count.
+                    notebook = self._source_of(workspace, session)
+                self._prepare(notebook, session, self._values(variables))
+                observer.record_notebook(_code_cells(notebook) or (), str(workspace))
                 try:
                     for name, value in self._execute(session, abort_watch(signal), log).items():
                         data[name] = value
@@ -239,10 +296,21 @@ class NotebookTask(Step):
                 continue  # The notebook has a default.
         return found
 
-    def _prepare(self, notebook: Path, session: Session, values: Mapping[str, object]) -> None:
-        """Write the notebook for this execution, also to the place of the executed notebook."""
+    def _source_of(self, workspace: Path, session: Session) -> Path:
+        """The file from which the notebook is read."""
+        notebook = workspace / self._notebook
         if notebook == session.output:
             raise WorkflowError(f"the output of task {self.name!r} would replace its notebook {str(notebook)!r}")
+        if not self._submitted_notebook or (
+            self.has_files and notebook.is_relative_to(workspace) and notebook.exists()
+        ):
+            return notebook
+        copy = session.folder / notebook.name
+        self._submitted_scripts().copy(self._submitted_notebook, str(copy))
+        return copy
+
+    def _prepare(self, notebook: Path, session: Session, values: Mapping[str, object]) -> None:
+        """Write the notebook for this execution, also to the place of the executed notebook."""
         try:
             content = json.loads(read_text(notebook))
             if not isinstance(content, dict) or content.get("nbformat") != 4 or "cells" not in content:
@@ -255,7 +323,7 @@ class NotebookTask(Step):
         except OSError as exc:
             text = f"the notebook of task {self.name!r} cannot be read or written: {exc}"
             if self.has_files and not os.path.isabs(self._notebook) and not notebook.exists():
-                text += "; a step with files works in a new folder, so give an absolute path, or add it to its inputs"
+                text += "; the project has no such notebook, so give an absolute path, or add it to its inputs"
             raise WorkflowError(text) from exc
 
     def _load_results(self, values: Path) -> dict[str, Any]:

@@ -9,7 +9,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
@@ -60,8 +60,13 @@ class FrozenScript:
     """As `Environments.locks`."""
 
     @classmethod
-    def of(cls, workflow: Workflow, locks: Mapping[tuple[str, bool], Environment]) -> Self:
-        """Freeze the script of this workflow.
+    def of(
+        cls,
+        workflow: Workflow,
+        locks: Mapping[tuple[str, bool], Environment],
+        with_scripts: Callable[[Workflow, CodeSource], CodeSource],
+    ) -> Self:
+        """Freeze the script of this workflow. `with_scripts` adds the scripts of its steps to the code.
 
         Raises:
             PickleFailed: the workflow uses an object that cannot be pickled.
@@ -78,6 +83,12 @@ class FrozenScript:
                 raise PickleFailed(f"workflow {workflow.name!r}", pickler.format_error(exc)) from exc
             software = profiling.profile(references, "", {}, snapshot=code.snapshot, script=code.script).software
             used_files = {} if code.snapshot is None else _used_files(script)
+            code = with_scripts(workflow, code)
+            if code.snapshot is not None:  # The added scripts are the pinned files.
+                added = {*(code.snapshot.pinned or ())} - {code.script}
+                used_files |= {
+                    at: code.snapshot.digests[at] for at, path in code.snapshot.paths.items() if path in added
+                }
         return cls(
             path=code.script,
             root=str(script.root),
@@ -175,7 +186,8 @@ class _RestoredScript(Script):
             self.finder = LocalModuleFinder(self.folders)
         else:
             self.folders = [root for root in frozen.snapshot.roots if MOVED not in root]
-            self.finder = finder = StoredModuleFinder(self.folders, frozen.snapshot, _unpack(frozen.snapshot))
+            self.stored_in = _unpack(frozen.snapshot)
+            self.finder = finder = StoredModuleFinder(self.folders, frozen.snapshot, self.stored_in)
             self.folders += finder.roots
             self._copies = finder.copies
         process_environment.watch_packages()

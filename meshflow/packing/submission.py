@@ -170,8 +170,7 @@ def pack(
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
-        _check_dags(workflow.name, [*dags.values()], workflow.parameters.document(given))
-        code = code or code_of(workflow, warm)
+        code = _complete(workflow, [*dags.values()], workflow.parameters.document(given), code, warm)
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
@@ -191,6 +190,27 @@ def pack(
     shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
     source = code.snapshot, code.script, recipe, code.origin, import_context
     return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle, declared)
+
+
+def _complete(
+    workflow: Workflow, dags: list[Dag], values: Mapping[str, Any], stored: CodeSource | None, warm: bool
+) -> CodeSource:
+    """Check the dags, and give their steps the default volume and their scripts. Returns the code of the run."""
+    step = _first_step(dags)
+    if step is not None:
+        step._set_default_volumes(workflow, dags, values)
+    _check_dags(workflow.name, dags, values)
+    code = stored or code_of(workflow, warm)
+    return code if step is None else step._select_scripts(workflow, dags, values, code, is_stored=stored is not None)
+
+
+def _first_step(dags: Sequence[Dag]) -> Any:
+    """Any `Step` of the dags, which acts for all steps, because this layer cannot import them; None: there is none."""
+    for dag in dags:
+        for task in dict(zip(map(type, tasks := dag.tasks), tasks, strict=True)).values():
+            if hasattr(task, "_select_scripts"):
+                return task
+    return None
 
 
 def _spec(

@@ -103,6 +103,9 @@ def list_scripts(directories: Sequence[str | Path]) -> Iterator[Path]:
 class Script:
     """A script that was imported, with the modules beside it that it uses."""
 
+    stored_in = ""
+    """The folder with the unpacked snapshot from which the script was restored; empty: the script is a file."""
+
     def __init__(self, path: Path, dotted: str = "", libraries: Sequence[str] = ()) -> None:
         """`dotted` is the name of the script including its packages. Empty: it is in no package, unless it has relative
         imports. `libraries` are further folders with modules that it may import.

@@ -16,6 +16,8 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from hashlib import blake2b
 from importlib.machinery import ModuleSpec
@@ -26,6 +28,7 @@ from pathlib import Path
 from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
+from meshflow.ids import short_digest
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, spec_of, variable
 from meshflow.interpreter.outline import Outline
@@ -42,6 +45,7 @@ from meshflow.sources.source_files import (
     absolute_name,
     file_info,
     possible_imports,
+    read_file,
     stat_file,
     top_of,
 )
@@ -97,6 +101,29 @@ def take_snapshot(
     included in their former state."""
     builder = _SnapshotBuilder(folders, _FEW_FILES if only_imported else MAX_FILES, pinned)
     return builder.build(script, loaded, include_all)
+
+
+def with_files(snapshot: Snapshot, files: Iterable[tuple[str, str]]) -> Snapshot:
+    """The snapshot with further files in their present state, each given by a root and a relative path."""
+    roots, digests, paths = [*snapshot.roots], {**snapshot.digests}, {**snapshot.paths}
+    pinned, name = dict(snapshot.pinned or {}), blake2b(snapshot.name.encode(), digest_size=_NAME_BYTES)
+    for root, key in files:
+        if root not in roots:
+            roots.append(root)
+        place = f"{roots.index(root)}/{key}"
+        for found in stat_file(os.path.join(root, key)):
+            with suppress(OSError):
+                if found.path not in pinned:
+                    pinned[found.path] = PinnedFile(found, None, read_file(found.path))
+                data, is_executable = pinned[found.path].content
+                digests[place], paths[place] = short_digest(data), found.path
+                name.update(f"{place}\0{digests[place]}\0{is_executable}\n".encode())
+    return replace(snapshot, name=name.hexdigest(), roots=tuple(roots), digests=digests, paths=paths, pinned=pinned)
+
+
+def is_environment(folder: str) -> bool:
+    """Whether the folder is a virtual environment or a conda environment."""
+    return any(os.path.exists(f"{folder}/{name}") for name in _ENVIRONMENT)
 
 
 _log = logging.getLogger(__name__)

@@ -24,7 +24,7 @@ class StoredScript(Script):
 
     def __init__(self, path: Path, dotted: str, source: bytes, snapshot: Snapshot | None, folder: str) -> None:
         """Raises: as `Script`."""
-        self._stored_source, self._stored, self._folder = source, snapshot, folder
+        self._stored_source, self._stored, self.stored_in = source, snapshot, folder
         text = decode_source(source) if isinstance(text := to_source(source), bytes) else text
         linecache.cache[str(path)] = len(text), None, text.splitlines(True), str(path)  # Without a time, it stays.
         super().__init__(path, dotted)
@@ -35,7 +35,7 @@ class StoredScript(Script):
     def _make_finder(self) -> local_modules.LocalModuleFinder:
         if self._stored is None:
             return super()._make_finder()
-        finder = StoredModuleFinder(self.folders, self._stored, self._folder)
+        finder = StoredModuleFinder(self.folders, self._stored, self.stored_in)
         finder.extend_path()
         user_code.stored_copies = finder.copies
         return finder

@@ -7,10 +7,11 @@ import logging
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Self, TypeAlias, Unpack
+from typing import Any, NamedTuple, Self, TypeAlias, Unpack
 
+from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError
 from meshflow.models import job_needs, task_notes
 from meshflow.models.action import Action
@@ -50,6 +51,16 @@ _Template: TypeAlias = ShellTemplate | ArgumentsTemplate
 
 Execute: TypeAlias = Callable[[Command, Sink, Sink], int]
 """Runs a command, passes its output to the two sinks, and returns its exit code."""
+
+
+class Launch(NamedTuple):
+    """How the commands of an attempt find their submitted scripts."""
+
+    commands: Sequence[Command]
+    scripts: Collection[str] = ()
+    """The keys of the scripts that the working folder of a step with files needs."""
+    folder: Path | None = None
+    """The folder in which a step without files starts; None: the usual one."""
 
 
 def arguments_of(command: Command) -> tuple[str, ...]:
@@ -204,8 +215,12 @@ class CommandStep(Step, ABC):
         kept_bytes = MAX_RECORDED_BYTES if self._arg is None else None
         stdout: list[str] = []
         stderr: list[str] = []
-        with self._staged(data, files) as (staged, log), self._executing(staged, abort_watch(signal)) as execute:
-            for command, (template, values) in zip(commands, templates, strict=True):
+        with (
+            self._launching(commands) if self._scripts else nullcontext(Launch(commands)) as launch,
+            self._staged(data, files, scripts=launch.scripts) as (staged, log),
+            self._executing(staged or launch.folder, abort_watch(signal)) as execute,
+        ):
+            for command, (template, values) in zip(launch.commands, templates, strict=True):
                 self._note_doubts(template, values)
                 if self._is_behind_group and self._bound is not None:
                     self._check_lists(self._bound.rows, values)
@@ -219,6 +234,25 @@ class CommandStep(Step, ABC):
         if self._arg is not None:
             data[self._arg] = "".join(stdout).rstrip("\n")
         return Action(data)
+
+    def _foreseen_commands(self, values: Mapping[str, object]) -> list[Command]:
+        from meshflow.dependencies.scripts import UNKNOWN  # Task processes do not need it.
+
+        for label, name in zip(self._inputs.labels, self._inputs, strict=False):
+            path = name.render(self.name, {each: values.get(each, UNKNOWN) for each in name.placeholders})
+            values = {**values, label: path}
+        commands = []
+        for command in self._commands:
+            with suppress(UsageError):  # The attempt reports a wrong value.
+                commands.append(self._render(command, {name: values.get(name, UNKNOWN) for name in command.names}))
+        return commands
+
+    def _launching(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
+        """Provide the submitted scripts for the commands of one attempt. This default gives all of them to a step
+        with files."""
+        scripts = self._submitted_scripts()
+        observer.add(*map(scripts.dependency, scripts.keys))
+        return nullcontext(Launch(commands, scripts.keys))
 
     @abstractmethod
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:

@@ -17,13 +17,16 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Handle, Wiring, current_wiring
 from meshflow.protocol.outcomes import Topic
+from meshflow.sources.project import project_folder
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.builtin_step import BuiltinStep
+from meshflow.tasks.default_volume import project_volume
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.table_handle import TableHandle
 from meshflow.tasks.table_task import TableTask
 from meshflow.volumes import remarks
+from meshflow.volumes.keys import is_plain
 from meshflow.volumes.volume import Volume
 
 
@@ -87,6 +90,14 @@ def _subscripts(code: CodeType) -> Iterator[str]:
         yield from _subscripts(inner) if isinstance(inner, CodeType) else ()
 
 
+def _is_of_project(text: str, whole: str, wiring: Wiring) -> bool:
+    """Whether a sheet is read from the default volume. A sheet at `whole`, in the current folder, comes first."""
+    in_project = os.path.join(project_folder(wiring.function), text)
+    is_written = any(isinstance(each, Volume) and os.path.join(each.url, text) == in_project for each in wiring.volumes)
+    is_found = not os.path.exists(whole) and (is_written or os.path.exists(in_project))
+    return is_plain(text) and (whole == in_project or is_found)
+
+
 def read_rows(
     path: str | os.PathLike[str],
     /,
@@ -106,7 +117,7 @@ def read_rows(
 
     Args:
         path: A CSV, TSV or `.xlsx` file, absolute or from the top of the volume. Without a volume, it starts in the
-            current folder.
+            current folder, or else in the project folder.
         columns: Those that the sheet must have, in the spelling that the rows are to have.
         sheet: The worksheet, if there are several.
         encoding: The code page of a text; None: it is found out.
@@ -125,8 +136,11 @@ def read_rows(
     text, wiring = text_for_nodes(path), current_wiring()
     if volume is None and wiring is not None and wiring.defaults.get("volume") is None:
         whole = posixpath.normpath(text) if text.startswith("/") else os.path.abspath(os.path.expanduser(text))
-        folder, text = os.path.split(whole)
-        volume = Volume("sheets", folder)
+        if _is_of_project(text, whole, wiring):
+            volume = project_volume(wiring.function)
+        else:
+            folder, text = os.path.split(whole)
+            volume = Volume("sheets", folder)
     reading = {"columns": tuple(columns), "sheet": sheet, "encoding": encoding, "comments": comments}
     reader = SheetReader(name, reading, allow_empty, inputs=[text], volume=volume, **{**options, "cache": False})
     handle = reader(after=after)

@@ -22,7 +22,7 @@ from meshflow.interpreter.process_environment import environment, pinned_variabl
 from meshflow.protocol.profile import ACTIVATED
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running
-from meshflow.tasks.command_step import Command, CommandStep, Execute, arguments_of
+from meshflow.tasks.command_step import Command, CommandStep, Execute, Launch, arguments_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 
@@ -112,6 +112,11 @@ class ShellTask(CommandStep):
         if "java" in used:
             names.add("JAVA_HOME")
         return Reach(names.__contains__, not self.has_files and not os.path.isabs(self._cwd or ""), "python" in used)
+
+    def _launching(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
+        from meshflow.tasks.script_launch import UsedScripts  # Few steps need it.
+
+        return UsedScripts(self, commands).on_host(self._cwd or ".")
 
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         for name in self.node_variables:

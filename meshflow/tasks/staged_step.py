@@ -24,6 +24,7 @@ from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.patterns import Pattern
 
 if TYPE_CHECKING:
+    from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.staging import Staging
 
 
@@ -41,6 +42,23 @@ class StagedStep(CallableStep):
     """The inputs of those with `./`."""
     _earlier_logs: tuple[tuple[str, ...], ...] = ()
     """For each of these steps with a log: its `_written`, of which the log is the last."""
+    _scripts: tuple[str, int, tuple[str, ...]] | None = None
+    """The fields of `StepScripts`; None: no script was submitted for the step."""
+
+    def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
+        """Called at the submission, during which the scripts are in `folder`."""
+        self._scripts = scripts
+
+    def _submitted_scripts(self) -> "StepScripts":
+        from meshflow.tasks.step_scripts import StepScripts  # Few steps need it.
+
+        assert self._scripts is not None
+        return StepScripts(*self._scripts)
+
+    @property
+    def _saved_names(self) -> list[FileName]:
+        """All files that the step is known to save."""
+        return self._written_names
 
     @property
     def _vars(self) -> dict[str, object]:
@@ -173,6 +191,7 @@ class StagedStep(CallableStep):
             optional=optional,
             scratch=self._scratch,
             is_temporary=self._is_temporary,
+            scripts=self._scripts and self._submitted_scripts(),
         )
 
     def _is_temporary(self, key: str) -> bool:
@@ -185,10 +204,11 @@ class StagedStep(CallableStep):
 
     @contextmanager
     def _staged(
-        self, data: MultiTaskData, files: StepFiles, report: str | None = None
+        self, data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()
     ) -> Iterator[tuple[Path | None, BinaryIO | None]]:
         """The working folder with the inputs, and the open log; None if there is none. The outputs are copied from the
         folder when the block has ended without an error. `report` names an output that is copied even after an error.
+        `scripts` are the keys of submitted scripts that the folder gets too.
 
         Raises: as `Staging.folder`.
         """
@@ -198,7 +218,7 @@ class StagedStep(CallableStep):
         if self._log:
             self._check_volume()
         staging = self._staging(data, self._optional_keys(files))
-        with staging.folder(files.inputs, files.outputs, report) as folder:
+        with staging.folder(files.inputs, files.outputs, report, scripts) as folder:
             if files.log is None or self._volume is None:
                 yield folder, None
             else:

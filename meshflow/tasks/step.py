@@ -9,9 +9,9 @@ A step that declares files works in a new folder with its inputs, from which its
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import copy
-from pathlib import Path
+from pathlib import Path, PurePath
 from types import MappingProxyType
-from typing import Any, ClassVar, Self, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Self, Unpack
 
 from meshflow.errors import UsageError
 from meshflow.models import job_needs
@@ -47,6 +47,10 @@ from meshflow.volumes.output_files import declared_outputs, record_outputs, user
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
+if TYPE_CHECKING:
+    from meshflow.models.workflow import Workflow
+    from meshflow.packing.submission import CodeSource
+
 _NOT_FINGERPRINTED = (
     *("_given", "_log", "_copy_inputs", "_strict", "_call", "_bound", "_temporary", "_scratch"),
     *(
@@ -57,6 +61,7 @@ _NOT_FINGERPRINTED = (
         "_optional_inputs",
         "_is_behind_group",
         "_chosen",
+        "_scripts",
     ),
 )
 
@@ -242,8 +247,62 @@ class Step(StagedStep):
         values = dict(keywords)
         after = None if self._takes_after else values.pop("after", None)
         step = self._with_defaults(wiring.defaults)
+        if step._volume is None and step._needs_volume and step._lacks_volume:
+            from meshflow.tasks.default_volume import project_volume
+
+            step._volume = project_volume(wiring.function)
         step._anchor_names()
         return as_table(add_step(wiring, step, arguments, values, after, is_mapped=is_mapped))
+
+    @property
+    def _lacks_volume(self) -> bool:
+        return self._volume is None and (self._executor is None or self._executor.volume is None)
+
+    @property
+    def _needs_volume(self) -> bool:
+        """Whether the step writes files, or searches files without having inputs, as `find_files` does."""
+        return bool(self._outputs or self._log or (not self._inputs and self._searched))
+
+    def _known_values(self, arguments: Mapping[str, object]) -> dict[str, object]:
+        """The plain values that are certain before the run. A row may replace any argument of the workflow."""
+        outer = {} if self._arguments else {**arguments, **self._workflow_values}
+        values = {**outer, **self._keywords, **self._vars}
+        return {name: value for name, value in values.items() if isinstance(value, str | int | float | PurePath)}
+
+    @staticmethod
+    def _set_default_volumes(workflow: "Workflow", dags: Sequence[Dag], arguments: Mapping[str, object]) -> None:
+        from meshflow.tasks.default_volume import set_default_volume  # Task processes do not need it.
+
+        steps = [task for dag in dags for task in dag.tasks if isinstance(task, Step)]
+        set_default_volume(steps, arguments, next(iter(workflow.functions), None))
+
+    @staticmethod
+    def _select_scripts(
+        workflow: "Workflow",
+        dags: Sequence[Dag],
+        arguments: Mapping[str, object],
+        code: "CodeSource",
+        *,
+        is_stored: bool,
+    ) -> "CodeSource":
+        from meshflow.tasks.script_selection import with_scripts  # Task processes do not need it.
+
+        tasks = [task for dag in dags for task in dag.tasks]
+        return with_scripts(
+            workflow, tasks, [task for task in tasks if isinstance(task, Step)], arguments, code, is_stored=is_stored
+        )
+
+    def _foreseen_commands(self, values: Mapping[str, object]) -> Sequence[str | Sequence[str]]:
+        """The commands in which a submission looks for scripts, with the values that are known by then."""
+        return ()
+
+    def _start_in(self, project: str, copy: str) -> str:
+        """The folder in a copy of the project at which relative paths start; empty: they start outside the project."""
+        own = getattr(self, f"_{self._FOLDER_OPTION}", None)
+        if own is None:
+            return copy
+        folder = Path(project, own)
+        return str(copy / folder.relative_to(project)) if folder.is_relative_to(project) else ""
 
     def _anchor_names(self) -> None:
         """Spell the names of its files in the volume as keys, so that they can be compared with those of others."""

@@ -90,7 +90,8 @@ class StepReceipt:
         """
         assert step.volume is not None
         files = step.files(data, store)
-        staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data))
+        scripts = self._scripts = step._scripts and step._submitted_scripts()
+        staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data), scripts=scripts)
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
         if step._bound is not None and access is Access.FULL and self.storage.folder is not None:
             step._bound.storage = self.storage
@@ -108,6 +109,7 @@ class StepReceipt:
         if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
             own["its stream of random numbers"] = random_streams.identity()
         inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
+        self._declared_scripts = staging.declared_scripts
         self._reach = step._command_reach()
         self._whole = Receipt({**parts, **own}, inputs, places=places)
         self._now = self._narrowed(self._whole)
@@ -173,7 +175,7 @@ class StepReceipt:
                 log = {self._log: file._replace(state=state)}
         receipt = receipt._replace(inputs=now.inputs, outputs=outputs, log=log)
         try:
-            if changed := first_change(self._moved(receipt), view):
+            if changed := (self._scripts.first_change if self._scripts else first_change)(self._moved(receipt), view):
                 return Verdict(changed)
             return Verdict("", receipt, self._result(receipt), replaced, [*absent])
         except Exception:  # Invariant 3.
@@ -213,7 +215,8 @@ class StepReceipt:
     def dependencies(self, receipt: Receipt) -> list[Dependency]:
         """What the attempt with this receipt has used and made, besides its inputs."""
         saved = (self.storage.dependency(Kind.SAVED, key, file.state.sha256) for key, file in receipt.outputs.items())
-        return [*self._moved(receipt), *saved, *receipt.versions]
+        used = map(self._scripts.in_snapshot, self._moved(receipt)) if self._scripts else self._moved(receipt)
+        return [*used, *self._declared_scripts, *saved, *receipt.versions]
 
     def save(self, result: Result, recorded: Iterable[Dependency], origin: str) -> bool:
         """Write the receipt of an attempt with this record. Returns whether it has the whole result.
@@ -229,6 +232,8 @@ class StepReceipt:
                 is_whole = False
             elif each.kind is Kind.SAVED:
                 outputs.setdefault(each.name, File(self.storage.last_state(each.name, 0, each.state)))
+            elif each in self._declared_scripts:  # The receipt has them as inputs.
+                continue
             elif each.kind in KINDS:
                 is_in_key = each.kind is Kind.GET and value_label(each.name) in self._values
                 others += [] if is_in_key or (each.kind is Kind.CWD and self._stays_in_folder) else [each]

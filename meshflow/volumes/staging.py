@@ -93,6 +93,25 @@ class Leftovers(Protocol):
         """Whether it is the log of an earlier step of this run."""
 
 
+class Scripts(Protocol):
+    """The scripts that were submitted with the run. They take precedence over the files of the volume."""
+
+    def declared_by(self, name: str) -> dict[str, str]:
+        """The keys of the scripts that a declared input includes, by their names as inputs."""
+
+    def file(self, key: str) -> File:
+        """A script as an input in a receipt."""
+
+    def dependency(self, key: str) -> Dependency:
+        """The dependency on a script."""
+
+    def copy(self, key: str, path: str) -> None:
+        """Write a script to a new file."""
+
+    def compare(self, key: str, storage: Storage, name: str) -> None:
+        """Tell the user if the volume has another version of a script under this name."""
+
+
 class Staging:
     """The files of one attempt at a step."""
 
@@ -113,6 +132,7 @@ class Staging:
         optional: Collection[str] = (),
         scratch: Sequence[str] = (),
         is_temporary: Callable[[str], bool] = lambda _: False,
+        scripts: Scripts | None = None,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
         `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `leftovers` tells the
@@ -120,6 +140,9 @@ class Staging:
         `optional` are the outputs that need not be written, and `scratch` the patterns of needless files.
         `is_temporary` tells whether an input or output will be removed."""
         self._optional, self._scratch, self._is_temporary = optional, scratch, is_temporary
+        self._scripts = scripts
+        self.declared_scripts: list[Dependency] = []
+        """The submitted scripts among the `input_files`."""
         self._published: set[str] = set()
         self._leftovers = leftovers
         self._copy_inputs = copy_inputs
@@ -146,11 +169,16 @@ class Staging:
 
     @contextmanager
     def folder(
-        self, inputs: Sequence[str | FileRef], outputs: Sequence[str], report: str | None = None
+        self,
+        inputs: Sequence[str | FileRef],
+        outputs: Sequence[str],
+        report: str | None = None,
+        scripts: Collection[str] = (),
     ) -> Iterator[Path]:
         """A new folder with the inputs. If the block ends without an error, the outputs are taken from there and noted
         in the data. `report` is a file that is saved on the volume even if the block has failed, because it shows the
-        reason. If it is not an output, an error while it is saved is ignored.
+        reason. If it is not an output, an error while it is saved is ignored. The folder also gets the submitted
+        `scripts`, unless inputs have their names.
 
         Raises:
             MissingFile: an input does not exist, and the block does not run; or an output does not exist after it.
@@ -175,7 +203,7 @@ class Staging:
             top = f"{whole}/{self._inner}".removesuffix("/")
             with self._working_folder, retain_on_failure(self._task, whole, self._is_input):
                 try:
-                    self._prepare(inputs, outputs, top)
+                    self._prepare(inputs, outputs, top, scripts)
                     try:
                         with observer.resumed():
                             yield Path(top)
@@ -189,11 +217,16 @@ class Staging:
                     self._keep_copies()
             self._tell_dropped()
 
-    def _prepare(self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str) -> None:
+    def _prepare(
+        self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str, scripts: Collection[str] = ()
+    ) -> None:
         declared = self._declared_outputs = set(outputs)
         self._make_folders("")
         for each in inputs:
             self._stage_input(each, declared, folder)
+        for key in scripts:
+            if f"{folder}/{key}" not in self._inputs and not self._is_output(key):
+                self._stage_script(key, key, folder)
         if self._masters:
             self._stage_sources(folder)
         if self._copy_inputs:
@@ -239,7 +272,9 @@ class Staging:
                 absent = [os.path.normpath(word) for word in words if not os.path.lexists(f"{folder}/{word}")]
                 found = [key for key in absent if not self._is_output(key) and self.storage.exists(key)]
         if not found:
-            return ""
+            from meshflow.dependencies.scripts import missing_script_hint  # Only failures need it.
+
+            return missing_script_hint(str(failure), folder)
         return f"the volume has {format_keys({*found}, 3)}, but a step finds only what it declares in inputs="
 
     def _hint_at_links(self) -> None:
@@ -302,6 +337,13 @@ class Staging:
         for key, ref in found.items():
             if name != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
+        if self._scripts is not None and not is_complete:
+            for script, key in self._scripts.declared_by(name).items():
+                if script not in found:
+                    self.sizes[name] += self._stage_script(key, in_working_folder(script, self._volume), folder)
+                    observer.add(self._scripts.dependency(key))
+                    if self._volume is not None and not is_outside(script):
+                        self._scripts.compare(key, self.storage, script)
         others = self._external_files(name, found, is_complete=is_complete)
         if is_tree(name) and not found and not others:  # Its optional files were not written.
             self._make_folders(name)
@@ -318,6 +360,13 @@ class Staging:
                     "if the task ran twice, it would start from its own output; give the output another name"
                 )
             self._stage_external(name, storage, key, folder)
+
+    def _stage_script(self, key: str, staged: str, folder: str) -> int:
+        """Returns the size of the script."""
+        assert self._scripts is not None
+        self._scripts.copy(key, path := self._input_path(folder, staged))
+        self._inputs[path], self._external_inputs[staged] = _stamp(path), None
+        return status(path).st_size
 
     def _stage_external(self, name: str, storage: Storage, key: str, folder: str) -> None:
         staged = in_working_folder(key, self._volume)
@@ -413,7 +462,7 @@ class Staging:
         return {key: found[key] for key in without_caches(found, wanted)}, is_complete
 
     def _external_files(self, wanted: str, found: Collection[str], *, is_complete: bool) -> list[tuple[Storage, str]]:
-        """The files that an input includes in addition to the files of earlier steps."""
+        """The files that an input includes in addition to the files of earlier steps and the submitted scripts."""
         earlier = self._earlier_outputs
         if not found and earlier.is_unwritten(wanted):
             raise MissingFile(
@@ -423,6 +472,10 @@ class Staging:
             )
         if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
             return []
+        if self._scripts is not None and (scripts := self._scripts.declared_by(wanted)):
+            if not is_tree(wanted):
+                return []
+            found = {*found, *scripts}
         volume = volume_for(wanted, self._volume)
         storage = self._own_storage(f"the input {wanted!r}") if volume is None else self._storage(volume)
         if not is_tree(wanted):
@@ -456,6 +509,11 @@ class Staging:
             produced, is_complete = self._made_earlier(each)
             for key, ref in produced.items():
                 found[key] = File(FileState(ref.size, ref.sha256), ref.mode)
+            if self._scripts is not None and not is_complete:
+                for script, key in self._scripts.declared_by(str(each)).items():
+                    if script not in produced:
+                        found[script] = self._scripts.file(key)
+                        self.declared_scripts.append(self._scripts.dependency(key))
             for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
                 state = storage.existing_state(key, earlier[key].state if key in earlier else None)
                 is_same = key in earlier and state is earlier[key].state  # A `chmod` changes the stamp.

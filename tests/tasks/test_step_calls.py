@@ -1,6 +1,7 @@
 """Calls and maps of steps, as far as they need no mesh: options, keys, and what is refused."""
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -90,12 +91,14 @@ def test_bad_input_is_refused_with_the_spelling(make: Callable[[], object], says
         tasks_of(lambda: make())
 
 
-def test_a_volume_and_a_workflow_are_needed() -> None:
+def test_a_workflow_is_needed_and_has_a_default_volume() -> None:
     with pytest.raises(UsageError, match="'fit' is called outside of a workflow"):
         fit()
     for make in (fit, lambda: find_files("$sample")):
-        with record_wiring("main"), pytest.raises(UsageError, match=r"@workflow\(volume=\.\.\.\)"):
+        with record_wiring("main") as wiring:
+            wiring.function = lambda: None
             make()
+        assert wiring.volumes == [Volume("project", str(Path(__file__).resolve().parent))]
 
 
 def test_unknown_options_are_refused() -> None:

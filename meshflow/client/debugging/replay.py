@@ -14,7 +14,7 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
@@ -190,8 +190,10 @@ class Replay:
                 path.write_text(json.dumps(content, indent=1), encoding="utf-8")
             self._tell(f"its executed copy, which has the values of the task, is {path}; open it in Jupyter")
 
-    def _staged(self, data: MultiTaskData, files: StepFiles, report: str | None = None) -> AbstractContextManager[Any]:
-        return self.stage(data).staged(files)
+    def _staged(
+        self, data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()
+    ) -> AbstractContextManager[Any]:
+        return self.stage(data).staged(files, scripts)
 
 
 def _tell_differences(recorded: RecordedTask, changed: Mapping[Dependency, str], tell: Tell) -> None:

@@ -5,6 +5,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +20,7 @@ from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
 from meshflow.system.bash_syntax import bash_syntax, shell_for
 from meshflow.system.process_group import shell_text
 from meshflow.tasks.bash_task import BashTask
-from meshflow.tasks.command_step import Command
+from meshflow.tasks.command_step import Command, Launch
 from meshflow.tasks.shell_task import ShellTask
 
 
@@ -42,7 +43,12 @@ def open_shell(replay: Replay, tell: Tell) -> int:
 
     Raises: what the task raises before its first command.
     """
-    shown, commands, cwd, env = _commands_of(replay)
+    with ExitStack() as stack:
+        return _run_shell(replay, _commands_of(replay, stack), tell)
+
+
+def _run_shell(replay: Replay, prepared: _Commands, tell: Tell) -> int:
+    shown, commands, cwd, env = prepared
     if not os.path.isdir(cwd or "."):
         raise WorkflowError(f"the folder {str(cwd)!r} of task {replay.task.name!r} does not exist on this host")
     calls, scripts = [], replay.folder / "code"  # It is removed in any case. Commands may contain passwords.
@@ -62,7 +68,7 @@ def open_shell(replay: Replay, tell: Tell) -> int:
     return subprocess.call([bash, "--norc"] if bash else ["/bin/sh"], cwd=cwd, env=env)
 
 
-def _commands_of(replay: Replay) -> _Commands:
+def _commands_of(replay: Replay, stack: ExitStack) -> _Commands:
     task, arguments = replay.task, replay.arguments()
     data, store = arguments[:2]
     os.environ.setdefault("OMP_NUM_THREADS", "1")  # A node always sets it.
@@ -81,7 +87,9 @@ def _commands_of(replay: Replay) -> _Commands:
         for template, values in task._with_values(data, store, files)
     ]
     commands = task.commands(data, store, files)
-    staged = replay.stage(data).prepare(files) if task.has_files else None
+    launch = stack.enter_context(task._launching(commands)) if task._scripts else Launch(commands)
+    commands = [*launch.commands]
+    staged = replay.stage(data).prepare(files, launch.scripts) if task.has_files else launch.folder
     if isinstance(task, ShellTask):
         return _Commands(shown, commands, staged or task._cwd, task._command_env())
     folder = staged or Path(task._workspace or replay.stage(data).prepare(files)).absolute()

@@ -1,7 +1,7 @@
 """What a task that is debugged gets in place of its run and its volume. It reads the real ones, and changes neither."""
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, ClassVar
@@ -94,7 +94,13 @@ class LocalStaging(Staging):
         """Of the inputs that have `changed` since the run, it takes the earlier versions that their volumes have."""
         leftovers = step._leftovers(data)
         super().__init__(
-            step.name, step.volume, data, copy_inputs=step._copy_inputs, access=Access.READ, leftovers=leftovers
+            step.name,
+            step.volume,
+            data,
+            copy_inputs=step._copy_inputs,
+            access=Access.READ,
+            leftovers=leftovers,
+            scripts=step._scripts and step._submitted_scripts(),
         )
         self._step, self._tell = step, tell
         self._checksums = {(each.detail, each.name): each.state for each in changed if each.kind is Kind.INPUT}
@@ -106,12 +112,12 @@ class LocalStaging(Staging):
         """The folder in which the step works."""
         return Path(self._working_folder.path, self._inner)
 
-    def prepare(self, files: StepFiles) -> Path:
+    def prepare(self, files: StepFiles, scripts: Collection[str] = ()) -> Path:
         """Returns the folder in which the step works. Raises as `Staging.folder`."""
         self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
         self._working_folder.make("")
         try:
-            self._prepare(files.inputs, files.outputs, str(self.top))
+            self._prepare(files.inputs, files.outputs, str(self.top), scripts)
         except (MissingFile, FileChanged) as problem:
             problem.add_note(
                 "if an earlier step makes this file, retry the run, and debug the new run; if it is a temp() file, "
@@ -131,9 +137,9 @@ class LocalStaging(Staging):
             self._fetch(name, FileRef(storage.volume, key, type_of_name(key), earlier.size, earlier.sha256), folder)
 
     @contextmanager
-    def staged(self, files: StepFiles) -> Iterator[tuple[Path, None]]:
+    def staged(self, files: StepFiles, scripts: Collection[str] = ()) -> Iterator[tuple[Path, None]]:
         """As `Step._staged`."""
-        top = self.prepare(files)
+        top = self.prepare(files, scripts)
         yield top, None
         self._optional, volume = self._step._optional_keys(files), Volume("debug", str(top))
         produced = {

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.config.texts import to_source
 from meshflow.core.upkeep.code import FILES
+from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind, decode
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
     from meshflow.views.run import RunView
 
-_CODE = (".py", ".sh", ".bash", ".r", ".jl", ".m", ".pl", ".sql")
+_CODE = (*(each.lower() for each in SUFFIXES if each != ".ipynb"), ".sql")
 """Other files are data or settings, which may be secret."""
 
 
@@ -57,7 +58,7 @@ def provenance(client: "Session", view: "RunView") -> Provenance:
     submitted = spec and spec.submitted
     versions = {"Python": submitted.python, **dict(submitted.installed)} if submitted else {}
     versions |= {name: ", ".join(sorted(found)) for name, found in sorted(on_nodes.items())}
-    code = (name for name in used if name in files and name.lower().endswith(_CODE))
+    code = (name for name in used if name in files and (name.lower().endswith(_CODE) or files[name].startswith(b"#!")))
     return Provenance({name.partition("/")[2]: _text(files[name]) for name in code}, versions)
 
 

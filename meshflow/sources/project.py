@@ -1,0 +1,22 @@
+"""The project folder of a workflow: the default volume of its steps, and the place of their scripts."""
+
+import os
+
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import is_installed
+from meshflow.sources.script import current_folder
+
+
+def project_folder(function: object = None) -> str:
+    """The folder of the workflow script that is loaded now, or else of the file that defines the workflow function.
+    For installed code and for the code of a notebook, the result is the current folder."""
+    file = user_code.script or getattr(function, "__globals__", {}).get("__file__")
+    if not file or is_installed(file := os.path.realpath(file)):
+        return current_folder()
+    return os.path.dirname(file)
+
+
+def key_in(folder: str, path: str) -> str:
+    """The relative path of a file below the folder, with slashes; empty if the file is elsewhere."""
+    start = os.path.join(folder, "")
+    return path[len(start) :].replace(os.sep, "/") if path.startswith(start) else ""

@@ -1,0 +1,44 @@
+"""Makes the project folder the volume of the steps that need a volume and have none.
+
+A step that only reads absolute paths, or the outputs of steps on other volumes, needs no volume and gets none.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from meshflow.sources.project import project_folder
+from meshflow.volumes.keys import ALL
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from meshflow.tasks.step import Step
+
+
+def project_volume(function: object) -> Volume:
+    """The default volume of the workflow with this function."""
+    return Volume("project", project_folder(function))
+
+
+def set_default_volume(steps: Sequence["Step"], arguments: Mapping[str, object], function: object) -> None:
+    """Complete all steps of a workflow. A called step with outputs got the volume at its call already."""
+    lacking = [step for step in steps if step.has_files and step._lacks_volume]
+    if not lacking:
+        return
+    folder = project_folder(function)
+    writers = [step for step in steps if step.volume is not None and step.volume.url != folder]
+    elsewhere = [Pattern(text) for text in {name.text for step in writers for name in step._outputs}]
+    is_in_use = any(step.volume and (step.volume.name, step.volume.url) == ("project", folder) for step in steps)
+    for step in lacking:
+        if step._needs_volume or (is_in_use and not elsewhere) or _reads_project(step, arguments, elsewhere):
+            step._volume = project_volume(function)
+
+
+def _reads_project(step: "Step", arguments: Mapping[str, object], elsewhere: Sequence[Pattern]) -> bool:
+    """Whether an input is known to be a relative path that no step writes to another volume."""
+    rows = [row for each in (step._arguments, *step._lists) if isinstance(each, list | tuple) for row in each[:1]]
+    values = {name: value for row in rows if type(row) is dict for name, value in row.items() if type(value) is str}
+    known = values | step._known_values(arguments)
+    texts = [text for name in step._inputs for text in name.patterns(known)]
+    relative = [Pattern(text) for text in texts if text != ALL and not text.startswith(("/", "~/", "$"))]
+    return any(not any(other.text == ALL or each.may_overlap(other) for other in elsewhere) for each in relative)

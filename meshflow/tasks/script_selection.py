@@ -1,0 +1,215 @@
+"""At a submission: finds the scripts that each step may use, and adds them to the snapshot of the run.
+
+A schedule, a watch and a registered flow make their steps later, from a stored snapshot. So their snapshot gets the
+scripts in advance (`with_possible_scripts`), and the steps select among these.
+
+Invariants:
+1. A file that the workflow is known to write is data, whatever its name is (`generated_files.py`).
+2. Only code is added, and the search for code has limits, whatever the project folder contains.
+"""
+
+import glob
+import logging
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from meshflow.dependencies.named_files import read_text
+from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader, is_script
+from meshflow.interpreter.loaded_modules import is_installed
+from meshflow.models.task import BaseTask
+from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import CodeSource
+from meshflow.sources import importer
+from meshflow.sources.importer import origin_of_snapshot
+from meshflow.sources.project import key_in, project_folder
+from meshflow.sources.script import current_folder
+from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.snapshot_builder import MAX_BYTES, MAX_FILES, is_environment, with_files
+from meshflow.volumes.keys import ALL, format_keys, is_tree
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import folder_of
+
+if TYPE_CHECKING:
+    from meshflow.tasks.step import Step
+
+_MAX_FOLDERS = 200
+_MAX_ENTRIES = 500
+"""A search looks at so many folders, and at so many entries of each folder."""
+_MAX_SEARCHED_BYTES = 1024 * 1024
+"""A larger file is only sent if a step names the file."""
+
+_log = logging.getLogger(__name__)
+
+
+class _Selection(NamedTuple):
+    """The scripts of one step."""
+
+    project: str
+    keys: set[str]
+    named: set[str]
+    """The keys that its commands spell out, and those that these scripts use."""
+
+
+def with_scripts(
+    workflow: Workflow,
+    tasks: Sequence[BaseTask],
+    steps: Sequence["Step"],
+    arguments: Mapping[str, object],
+    code: CodeSource,
+    *,
+    is_stored: bool,
+) -> CodeSource:
+    """Tell the steps their scripts, and return the code with these scripts. `is_stored`: another process has
+    packed the code, and this process imports from its snapshot."""
+    stored = "" if workflow.script is None else workflow.script.stored_in
+    if is_stored:
+        stored = NOWHERE if importer.active is None else importer.active.folder
+    if code.origin is None or not (workflow.script or workflow.functions):
+        return code
+    selector = _Selector(code, _project_of(workflow), stored)
+    selections = [(step, selector.select(step, step._known_values(arguments))) for step in steps]
+    if any(each.keys for _, each in selections):
+        from meshflow.tasks.generated_files import GeneratedFiles  # Workflows without scripts do not need it.
+
+        generated = GeneratedFiles(tasks, steps, arguments, selector.written)
+        for step, (_, keys, named) in selections:
+            keys.difference_update([key for key in keys if generated.includes(key, step, is_named=key in named)])
+        if not stored:
+            code = _extended(code, {(each.project, key) for _, each in selections for key in each.keys})
+    for step, (project, keys, _) in selections:
+        vars(step).pop("_scripts", None)  # The step of a `Dag` may have been submitted before.
+        if keys and code.snapshot is not None and project in code.snapshot.roots:
+            root = code.snapshot.roots.index(project)
+            if sent := [key for key in keys if f"{root}/{key}" in code.snapshot.paths]:
+                step._take_scripts((project, root, tuple(sorted(sent))), selector.copy_of(project))
+    return code
+
+
+def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
+    """The code with the scripts that steps may use which do not exist yet."""
+    sources = _source_paths(code)
+    words = ("ShellTask", "ContainerTask", "NotebookTask", "inputs=")
+    if not any(word in read_text(path) for path in sources for word in words):
+        return code
+    project = _project_of(workflow)
+    wanted = {(project, key) for key in _search(project, "") if not key.endswith(".out.ipynb")}
+    for folder in _enclosing(project, [project, current_folder()]):
+        named = ScriptReader(folder, {}, folder).read([("python", path) for path in sources])
+        wanted |= {(folder, key) for key in named if _is_portable(folder, key) and f"{folder}/{key}" not in sources}
+    return _extended(code, wanted)
+
+
+class _Selector:
+    """Reads the commands and the inputs of the steps of one workflow."""
+
+    def __init__(self, code: CodeSource, project: str, stored: str) -> None:
+        self._project, self._stored = project, stored
+        self._roots = () if code.snapshot is None else code.snapshot.roots
+        self._sources = cache(lambda: "".join(map(read_text, _source_paths(code, stored))))
+        self._current = current_folder()
+        self._search, self._is_portable, self._real = cache(_search), cache(_is_portable), cache(os.path.realpath)
+        self.written: set[str] = set()
+        """The files of which a command shows that it writes them into the project."""
+
+    def copy_of(self, project: str) -> str:
+        """The folder from which the scripts of a project folder are read."""
+        if not self._stored:
+            return project
+        return f"{self._stored}/{self._roots.index(project)}" if project in self._roots else NOWHERE
+
+    def select(self, step: "Step", values: Mapping[str, object]) -> _Selection:
+        """The workflow script may be in a subfolder of the project, so enclosing folders are tried too."""
+        start = self._real(folder_of(step.volume) or self._project) if step.has_files else self._current
+        for project in _enclosing(self._project, [start, self._project, self._current]):
+            copy = self.copy_of(project)
+            reader = ScriptReader(step._start_in(project, copy) or NOWHERE, step._env, copy, project)
+            named = reader.read(step._foreseen_commands(values))
+            written = {*reader.found.outputs, *reader.found.logs}
+            self.written |= reader.keys_of(written & reader.found.of_project if step.has_files else written)
+            keys = set(named)
+            if reader.has_unknown_script and project in (self._project, folder_of(step.volume)):
+                keys.update(key for key in self._search(copy, "") if not key.endswith(".out.ipynb"))
+            for found in self._declared(step, values, project):
+                # A folder of scripts may be the data of a step. It is code if the workflow names one of the scripts.
+                if any(key in keys or os.path.basename(key) in self._sources() for key in found):
+                    keys.update(found)
+            if keys := {key for key in keys if self._is_portable(copy, key)}:
+                return _Selection(project, keys, named)
+        return _Selection("", set(), set())
+
+    def _declared(self, step: "Step", values: Mapping[str, object], project: str) -> Iterator[list[str]]:
+        """The scripts of each declared input."""
+        copy = self.copy_of(project)
+        for text in [text for name in step._inputs for text in name.patterns(values)]:
+            pattern = Pattern(text.removeprefix(f"{project}/"))
+            if text == ALL or not pattern.text or pattern.text.startswith(("/", "../", "~/")):
+                continue
+            if not pattern.wildcards and is_tree(text):
+                yield self._search(copy, pattern.literals[0])
+            elif not pattern.wildcards and is_script(f"{copy}/{pattern.literals[0]}"):
+                yield [pattern.literals[0]]
+            elif text.endswith((*SUFFIXES, "*")):
+                matches = glob.iglob("*".join(map(glob.escape, pattern.literals)), root_dir=copy)
+                yield [key for key in islice(matches, _MAX_ENTRIES) if key.endswith(SUFFIXES)]
+
+
+def _source_paths(code: CodeSource, stored: str = "") -> list[str]:
+    """The workflow script and the modules that it has imported."""
+    if code.snapshot is None:
+        return []
+    return [f"{stored}/{each}" if stored else code.snapshot.paths[each] for each in code.snapshot.imported or ()]
+
+
+def _project_of(workflow: Workflow) -> str:
+    return project_folder(workflow.functions[0]) if workflow.script is None else str(workflow.script.path.parent)
+
+
+def _enclosing(project: str, folders: Iterable[str]) -> list[str]:
+    return [each for each in dict.fromkeys(folders) if each == project or (each != "/" and key_in(each, project))]
+
+
+def _search(project: str, tree: str) -> list[str]:
+    """The scripts below a folder of the project, the upper ones first."""
+    found, trees = [], [tree]
+    for each in islice(trees, _MAX_FOLDERS):
+        with suppress(OSError), os.scandir(f"{project}/{each}") as entries:
+            for entry in islice(entries, _MAX_ENTRIES):
+                if entry.name.startswith(".") or entry.name in ("__pycache__", "node_modules"):
+                    continue
+                if entry.is_dir(follow_symlinks=False):
+                    trees += [] if is_environment(entry.path) else [f"{each}{entry.name}/"]
+                elif entry.name.endswith(SUFFIXES) or "." not in entry.name:
+                    is_small = is_script(entry.path) and entry.stat().st_size <= _MAX_SEARCHED_BYTES
+                    found += [each + entry.name] if is_small else []
+    return found
+
+
+def _is_portable(project: str, key: str) -> bool:
+    """Compiled programs and the programs of an environment belong to their host."""
+    path = f"{project}/{key}"
+    if is_installed(path) or any(is_environment(f"{project}/{each}") for each in Path(key).parents[:-1]):
+        return False
+    return key.isprintable() and os.path.isfile(path) and (key.endswith(SUFFIXES) or bool(read_text(path)))
+
+
+def _extended(code: CodeSource, wanted: Iterable[tuple[str, str]]) -> CodeSource:
+    """The code with these files, each given by its project folder and its key."""
+    files, left_out, total_bytes = list[tuple[str, str]](), [], 0
+    for size_bytes, project, key in sorted((os.path.getsize(os.path.join(*each)), *each) for each in wanted):
+        total_bytes += size_bytes
+        if total_bytes <= MAX_BYTES and len(files) < MAX_FILES:
+            files.append((project, key))
+        else:
+            left_out.append(key)
+    if left_out:
+        _log.warning("too large to be sent with the run, so each host uses its own version: %s", format_keys(left_out))
+    if not files or code.origin is None:
+        return code
+    snapshot = with_files(code.snapshot or Snapshot("", (), {}, (), (), {}, imported=()), sorted(files))
+    origin = origin_of_snapshot(snapshot, code.origin.script, code.origin.file, code.origin.changes)
+    return code._replace(snapshot=snapshot, origin=origin)
