@@ -36,6 +36,7 @@ from meshflow.protocol.structs import replace
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks.asked_rows import fits, is_asked, own_rows, values_of, wanted_values
 from meshflow.tasks.builtin_step import BuiltinStep
+from meshflow.tasks.foresight import PLACEHOLDER
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.output_check import OutputCheck
 from meshflow.tasks.step import Step
@@ -80,6 +81,12 @@ class DagPlanner:
         self._foreseen: dict[int, list[dict[str, Any]]] = {}
         """The rows of each map, if only some are asked for."""
         self._joins: list[int] = []
+        self._searches = [
+            at for at, each in enumerate(self._fold.tasks.shapes) if each.always and self._fold.is_search(at)
+        ]
+        self._early_search: int | None = None
+        self._placeholders: set[tuple[int, int]] = set()
+        """The maps and numbers of the rows that stand for unknown files."""
         self.rows: list[Mapping[str, Any]] | None = None
         """None: it looks at receipts, and not only for rows."""
         edges = definition.spec.edges
@@ -94,9 +101,9 @@ class DagPlanner:
         ready = fold.ready() if spec.autostart else ()
         while ready:
             self._visit_from(ready)
-            ready = tuple(filter(self._can_split, fold.unsplit()))
+            ready = tuple(filter(self._can_split, fold.unsplit())) or self._next_search()
         left_out = {*fold.missing.left_out, *(each for each in self._unasked if each not in self._findings)}
-        for task in (*left_out, *fold.below(left_out)):
+        for task in (*left_out, *fold.below(left_out, self._is_searched)):
             if not fold.tasks.shapes[task].always and (task in left_out or task not in self._findings):
                 self._findings[task] = Prospect.LEFT_OUT, ""
         if self._lacks:
@@ -111,7 +118,7 @@ class DagPlanner:
         fold, ready = self._fold, deque(first)
         while ready:
             task = ready.popleft()
-            if task in self._visited or not (fold.is_open(task) or self._can_split(task)):
+            if task in self._visited or not (fold.is_open(task) or self._can_split(task) or task == self._early_search):
                 continue
             self._visited.add(task)
             if fold.tasks.shapes[task].is_remover or (report := self._visit(task)) is None:
@@ -123,6 +130,18 @@ class DagPlanner:
                 self._labels[task] = end.labels.split("\n")
             ready += [*fold.apply(end).ready, *fold.instances(task)]
             self._unasked += [fold.instances(task)[at] for at in self._unasked_rows.pop(task, ())]
+
+    def _next_search(self) -> tuple[int, ...]:
+        """The search of a checkpoint that can find the files of the kept rows, although other rows would run."""
+        fold = self._fold
+        for task in self._searches if self.rows is None else ():
+            if task not in self._visited and all(fold.states[parent].is_final for parent, _ in fold.parents(task)):
+                self._early_search = task
+                return (task,)
+        return ()
+
+    def _is_searched(self, task: int) -> bool:
+        return task in self._searches and task in self._visited
 
     def _can_split(self, task: int) -> bool:
         """Whether the rows of a map are known, although a run would wait for more."""
@@ -149,7 +168,7 @@ class DagPlanner:
 
     def _planned(self, task: int, step: str) -> Iterator[PlannedTask]:
         fold, labels = self._fold, self._labels.get(task)
-        awaited = cache(lambda: self._awaited(task))
+        awaited, gone = cache(lambda: self._awaited(task)), cache(lambda: self._gone_outputs(task))
         for index, each in enumerate(fold.instances(task) or (task,)):
             if each not in self._findings and fold.states[each].is_final:
                 continue
@@ -157,11 +176,11 @@ class DagPlanner:
             if fold.tasks.shapes[each].is_builtin and prospect is not Prospect.FAIL:
                 continue
             name, label = fold.tasks.names[each], labels[index] if labels else ""
-            if fold.tasks.shapes[each].splits is None:
+            if fold.tasks.shapes[each].splits is None and (task, index) not in self._placeholders:
                 yield PlannedTask(self._dag, step, name, prospect, why, label)
             else:
-                why += "" if each in self._findings else f", so its rows are not known yet{self._gone_outputs(task)}"
-                yield PlannedTask(self._dag, step, name, prospect, why, has_rows=True)
+                why += "" if each in self._findings else f", so its rows are not known yet{gone()}"
+                yield PlannedTask(self._dag, step, name, prospect, why, label, has_rows=True)
 
     def _gone_outputs(self, task: int) -> str:
         if self.rows is not None or not self._fold.tasks.shapes[task].has_files:
@@ -233,7 +252,7 @@ class DagPlanner:
             context = TaskContext(job.name, f"{self._dag}:1", job.workflow, RUN, "")
             action, _ = task._run_with_callbacks(data, self.judge.document, TaskSignal(_NoRun(), self._dag), context)
             result, limit = action.data, None if action.limit is None else tuple(action.limit_names or ())
-            if self.rows is not None and isinstance(task, BuiltinStep):
+            if self.rows is not None and isinstance(task, BuiltinStep) and number not in self._searches:
                 self.rows += returned_by(result)
             if not is_builtin:
                 self._findings[number] = Prospect.RUN, "it has no files; it was called here for the steps after it"
@@ -243,8 +262,10 @@ class DagPlanner:
         return replace(end, value=Value(dump_inline(result)), limit=limit)
 
     def _split(self, number: int, task: Mappable, job: TaskJob, end: Finished) -> Finished:
-        task._foretells |= bool(self._wanted)
+        task._foretells |= bool(self._wanted or self._searches)
         outcome, split = split_of(task, job, {})
+        if split is not None and split.foresight is not None:
+            self._placeholders |= {(number, at) for at, row in enumerate(split.foresight.rows) if PLACEHOLDER in row}
         if self._wanted and split is not None and split.foresight is not None:
             rows = self._foreseen[number] = split.foresight.rows
             if isinstance(task, TableTask) and task._operation.verb == "join":
@@ -293,7 +314,7 @@ class DagPlanner:
         fields: dict[str, Any] = {
             **{"attempt": Attempt(RUN, task, 1, 1), "name": fold.tasks.names[task], "queue": shape.queue},
             **{"workflow": self._submission.spec.name, "payload": shape.payload},
-            "inputs": fold.inputs(task, shape.splits),
+            "inputs": fold.inputs(task, shape.splits, so_far=task == self._early_search),
         }
         mapped = fold.mapped_name(task)
         return InstanceJob(**fields, mapped=mapped) if mapped else TaskJob(**fields, persist=True)

@@ -194,6 +194,7 @@ class Dag:
                 is_builtin=task._job_role == "builtin" and not task._starts_run,
                 has_cache=bool(options.cache),
                 makes_only_files=task._makes_only_files,
+                splits_without_results=task._splits_without_results,
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)

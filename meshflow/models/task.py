@@ -74,6 +74,7 @@ _NOT_FINGERPRINTED = frozenset(
     "_job_limit",
     "_trace",
     "_is_eager",
+    "_splits_without_results",
     "_foretells",
 }
 
@@ -134,7 +135,7 @@ class BaseTask:
     _job_env: Mapping[str, str] = {}
     """The option `env` of a function."""
     _trace: Tracing | None = None
-    _is_eager = _is_remover = False
+    _is_eager = _is_remover = _splits_without_results = False
     """As in `TaskSpec`."""
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""

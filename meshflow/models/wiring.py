@@ -226,6 +226,8 @@ class Wiring:
         """For each step with temporary outputs: the later ones that may read them."""
         self.groups: set[str] = set()
         """The tasks that group rows."""
+        self.checkpoints: dict[str, str] = {}
+        """For each `find_files` behind a map: the task that searches the files."""
         self.finishers: list[Callable[[Wiring], None]] = []
         """They are called when it has all tasks of the user."""
         self._parents: dict[str, list[str]] = {}

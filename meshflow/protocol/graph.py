@@ -96,6 +96,9 @@ class TaskSpec(NamedTuple):
     """Whether it removes the temporary outputs of a parent. It comes `AFTER_SLOT` the steps that read them."""
     makes_only_files: bool = False
     """Whether it is a step that adds nothing to its row but the names of its outputs."""
+    splits_without_results: bool = False
+    """For a mapped task: whether it is split even if no instance that it follows has a result. A concatenation or a
+    left join needs these rows, to go on with the rows of its other side."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Unpack
 
 from meshflow.errors import UsageError
@@ -10,13 +11,16 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
-from meshflow.models.wiring import Handle
+from meshflow.models.wiring import Handle, current_wiring
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.file_names import anchored, parse_name
+from meshflow.tasks.foresight import INSTANCES_KEY
 from meshflow.tasks.options import TaskOptions
-from meshflow.tasks.table_handle import TableHandle
+from meshflow.tasks.step_files import FileSearch
+from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.volumes.keys import is_plain
+from meshflow.volumes.output_files import entries_of
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import locate
 from meshflow.volumes.volume import Volume
@@ -56,15 +60,27 @@ class FileFinder(BuiltinStep):
         from meshflow.volumes.storage import MissingFile  # Submissions do not need it.
 
         pattern, search = Pattern(locate(self._pattern, self._volume)), self._search(data)
-        rows = [found.groupdict() for key in search.find(pattern) if (found := pattern.match(key))]
-        search.warn_of_broken_links(pattern)
-        if not rows and not self._allow_empty:
-            raise MissingFile(f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True")
-        if not rows:
-            search.warn_of_empty_volume()
-        distinct = {tuple(row.values()): row for row in rows}
-        data[RETURNED] = ([distinct[values] for values in sorted(distinct)],)
+        names = dict.fromkeys(filter(None, pattern.wildcards))
+        rows = [dict(zip(names, values, strict=True)) for values in self._matches(pattern, search)]
+        if not rows and (problem := self._problem_if_empty(pattern, search)):
+            raise MissingFile(problem)
+        data[RETURNED] = (rows,)
         return Action(data)
+
+    def _matches(self, pattern: Pattern, search: FileSearch) -> dict[tuple[str, ...], list[str]]:
+        """The files that fit, by the values of the placeholders, in the order of these values."""
+        matches: dict[tuple[str, ...], list[str]] = {}
+        for found in filter(None, map(pattern.match, search.find(pattern))):
+            matches.setdefault(tuple(found.groupdict().values()), []).append(found.string)
+        search.warn_of_broken_links(pattern)
+        return dict(sorted(matches.items()))
+
+    def _problem_if_empty(self, pattern: Pattern, search: FileSearch) -> str:
+        """The error for a search that has found nothing; empty: this is allowed."""
+        if self._allow_empty:
+            search.warn_of_empty_volume()
+            return ""
+        return f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True"
 
     def _check_call(self) -> None:
         if self.volume is None:
@@ -72,6 +88,40 @@ class FileFinder(BuiltinStep):
                 f"find_files({self._pattern!r}) has no volume to search; give it volume=, or write "
                 "@workflow(volume=...)"
             )
+
+
+class CheckpointSearch(FileFinder):
+    """The search behind maps (`checkpoint.py`). It returns `Found`, and passes on the files of all instances."""
+
+    _maps: tuple[str, ...] = ()
+    """The maps that write the files."""
+    _with_columns: tuple[str, ...] = ()
+    """The maps whose columns the rows inherit."""
+    _skipping: tuple[str, ...] = ()
+    """The maps that have `skip_failed`, or follow such a map."""
+
+    def bind_inputs(self, data: MultiTaskData) -> MultiTaskData:
+        """As for all steps, with the results of the maps. A map that was never split has none."""
+        maps = {name: data(name) for name in self._maps if data.has_alias(name)}
+        own = super().bind_inputs(data)
+        assert self._bound is not None
+        self._bound.carried = entries_of(own)
+        own[INSTANCES_KEY] = maps
+        return own
+
+    def run(
+        self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
+    ) -> Action:
+        """Search the results of the instances, and the volume."""
+        from meshflow.tasks.checkpoint import MapResults  # Few workflows need it.
+
+        pattern, search = Pattern(locate(self._pattern, self._volume)), self._search(data)
+        results = MapResults(data[INSTANCES_KEY], pattern)
+        if results.missing or len(data[INSTANCES_KEY]) < len(self._maps):
+            search.expect_leftovers(pattern)
+        found = results.found(self._matches(pattern, search), self._with_columns, self._skipping)
+        data[RETURNED] = (found if found.rows else replace(found, problem=self._problem_if_empty(pattern, search)),)
+        return Action(data)
 
 
 def find_files(
@@ -91,8 +141,9 @@ def find_files(
     Args:
         pattern: A path, absolute or from the top of the volume. `$name` and `*` stand for a part of a name. With a
             slash at the end, it finds folders.
-        earlier: Tasks that must end first, such as the step that writes the files.
-        after: The same, spelt as for other tasks.
+        earlier: Tasks that must end first, such as the step that writes the files. If that step is mapped, the row
+            of each file inherits the columns of the row that has made the file.
+        after: The same, without the columns.
         volume: None: that of the workflow.
         allow_empty: Whether nothing may fit. Otherwise the task fails.
         name: The name of the task.
@@ -118,4 +169,12 @@ def find_files(
         raise UsageError(
             f"find_files({pattern!r}) takes one pattern, and then only tasks; write volume=... by its name"
         )
-    return FileFinder(name, pattern, allow_empty, volume=volume, **{**options, "cache": False})(*earlier, after=after)
+    own = {**options, "volume": volume, "cache": False}
+    awaited: Sequence[Any] = after if isinstance(after, list | tuple) else [] if after is None else [after]
+    if (earlier or awaited) and all(isinstance(each, Handle) for each in awaited) and (wiring := current_wiring()):
+        from meshflow.tasks.checkpoint_wiring import add_checkpoint  # Few workflows need it.
+
+        rows = add_checkpoint(wiring, CheckpointSearch(name, pattern, allow_empty, **own), earlier, awaited)
+        if rows is not None:
+            return as_table(rows)
+    return FileFinder(name, pattern, allow_empty, **own)(*earlier, after=after)

@@ -10,6 +10,12 @@ from meshflow.models.task_data import MultiTaskData
 FORESIGHT_KEY = "meshflow.foresight"
 """Its key in the result of a split."""
 
+INSTANCES_KEY = "meshflow.instances"
+"""The key for the results of the instances of a map, by their names. Only edges with `AFTER_FILES_SLOT` bring them."""
+
+PLACEHOLDER = "meshflow.placeholder"
+"""A foreseen row with this column stands for the unknown files of an instance without a result (`checkpoint.py`)."""
+
 _SCALARS = (str, int, float, type(None))
 
 

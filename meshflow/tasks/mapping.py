@@ -120,14 +120,21 @@ class Mappable(WiredTask):
         rows = self.rows(data, counts)
         if not self._foretells:
             return Split(rows, columns_of(self._column_names(), rows))
+        expected, is_sure = self._expected_cells(rows, data, counts)
+        foresight = Foresight([*map(self._foresee, expected)], is_sure and self._passes_rows)
+        return Split(rows, columns_of(self._column_names(), rows), foresight)
+
+    def _expected_cells(
+        self, rows: Sequence[tuple[Any, ...]], data: MultiTaskData, counts: Mapping[str, int]
+    ) -> tuple[list[list[Any]], bool]:
+        """The rows with a foreseen row in place of each `Element`, and whether the instances will get these."""
         parents = {at: each.task for at, each in enumerate(self._lists) if getattr(each, "task", None) in counts}
         ahead = {at: foresight_of(data, parent, counts[parent]) for at, parent in parents.items()}
-        known = [
-            self._foresee([ahead[at].rows[index] if at in ahead else cell for at, cell in enumerate(row)])
+        expected = [
+            [ahead[at].rows[index] if at in ahead else cell for at, cell in enumerate(row)]
             for index, row in enumerate(rows)
         ]
-        is_sure = self._passes_rows and all(each.is_sure for each in ahead.values())
-        return Split(rows, columns_of(self._column_names(), rows), Foresight(known, is_sure))
+        return expected, all(each.is_sure for each in ahead.values())
 
     def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
         """What an instance with these cells is expected to return."""

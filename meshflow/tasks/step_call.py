@@ -10,7 +10,7 @@ Invariants:
 """
 
 import logging
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -20,10 +20,11 @@ from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
+from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.tasks.file_names import FileName, FileNames, anchored
-from meshflow.tasks.foresight import Late, foreseen
-from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.foresight import PLACEHOLDER, Late, foreseen
+from meshflow.tasks.mapping import Mappable, Split
 from meshflow.tasks.output_check import written_twice
 from meshflow.tasks.row_files import MergedMap, without_rejected
 from meshflow.tasks.step_files import FileSearch, StepFiles
@@ -35,6 +36,7 @@ from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
+    from meshflow.tasks.checkpoint_inputs import Inheritance, SearchedFiles
     from meshflow.volumes.storage import Storage
 
 _log = logging.getLogger(__name__)
@@ -75,6 +77,7 @@ class UniqueOutputs:
                     )
 
 
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class StepCall:
     """What is known of the steps around a call (`step_wiring.py`). Nodes that lack this class refuse the step."""
@@ -93,6 +96,9 @@ class StepCall:
     """Earlier steps that may write the same file in no order."""
     awaited: tuple[str, ...] = ()
     """Names that it must find in its rows, because the workflow function has results of tasks for them."""
+    inheritance: "Inheritance | None" = None
+    searched: "SearchedFiles | None" = None
+    """Both are only set behind a checkpoint."""
 
 
 @dataclass(slots=True)
@@ -170,7 +176,7 @@ class CallableStep(Mappable):
         rows = super().rows(data, counts)
         names = {name for each in self._call.unique for file in each.names for name in file.placeholders}
         names = (names | {*self._inputs.placeholders}) - self._keywords.keys()
-        joined = (self._join([None if cell is Element else cell for cell in row], {})[0] for row in rows)
+        joined = (self._join_cells([None if cell is Element else cell for cell in row]) for row in rows)
         known = [each.row | each.values(self.name, names) for each in joined]
         present = {index: row for index, row in enumerate(known) if not self._lacks_row(rows[index])}
         for unique in self._call.unique:
@@ -178,21 +184,42 @@ class CallableStep(Mappable):
         if self._call.rivals:
             _refuse_collisions(entries_of(data), self._call.rivals)
         earlier = OutputFiles(_datasets_of(data, self._splits or ()))
-        if not earlier or not self._inputs:
+        if not earlier or not self._inputs or (counts and self._call.searched):
             return rows
-        return [_with_files(cells, self._needed_files(row, earlier)) for row, cells in zip(known, rows, strict=True)]
+        return [
+            _with_files(cells, self._needed_files(self._inputs, row, earlier))
+            for row, cells in zip(known, rows, strict=True)
+        ]
+
+    def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
+        """Behind a checkpoint, each row may get a further cell with its files."""
+        split = super()._split(data, counts, numbers)
+        if self._call is None or self._call.searched is None or not counts:
+            return split
+        earlier, rows = OutputFiles(_datasets_of(data, self._splits or ())), []
+        expected, is_sure = self._expected_cells(split.rows, data, counts)
+        for cells, row in zip(split.rows, (self._join_cells(each).row for each in expected), strict=True):
+            inputs = self._call.searched.inputs(self._inputs, {**row, **self._keywords}, is_sure=is_sure)
+            known, cell = {name: value for name, value in row.items() if value is not Late}, RowWithFiles()
+            cell.files = {} if PLACEHOLDER in row else self._needed_files(inputs, known, earlier)
+            rows.append((*cells, cell))
+        return split._replace(rows=rows)
+
+    def _join_cells(self, cells: Sequence[Any]) -> Rows:
+        inheritance = self._call and self._call.inheritance
+        return self._join(inheritance.resolve(cells) if inheritance else cells, {})[0]
 
     def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
-        rows = self._join(cells, {})[0]
+        rows = self._join_cells(cells)
         unsure = [name for name, values in rows.conflicts.items() if any(each is Late for each in values)]
         return foreseen(
             rows.row, (*unsure, *self._outputs.labels, *(each for each in self.result_names if each != RETURNED))
         )
 
-    def _needed_files(self, row: Mapping[str, Any], earlier: OutputFiles) -> Entries:
+    def _needed_files(self, inputs: Iterable[FileName], row: Mapping[str, Any], earlier: OutputFiles) -> Entries:
         values = {name: value for name, value in row.items() if name not in self._keywords}
         found: Entries = {}
-        texts = [anchored(text, self._volume) for name in self._inputs for text in name.patterns(values)]
+        texts = [anchored(text, self._volume) for name in inputs for text in name.patterns(values)]
         for pattern in map(Pattern, texts):
             keys = earlier.matching(pattern) if pattern.wildcards else pattern.literals
             for key in (*keys, *earlier.unwritten(pattern)):
@@ -218,7 +245,8 @@ class CallableStep(Mappable):
         arguments = tuple(map(_without_files, arguments))
         if self._call.merged:
             files = without_rejected(files, self._call.merged, arguments, keywords)
-        rows, values = self._join(arguments, keywords)
+        inheritance = self._call.inheritance
+        rows, values = self._join(inheritance.resolve(arguments) if inheritance else arguments, keywords)
         names = self._bound_names
         found = rows.values(self.name, None if names is None else [name for name in names if name not in values])
         if rows.conflicts and self._row:

@@ -130,6 +130,10 @@ class FileSearch:
             )
         return kept
 
+    def expect_leftovers(self, pattern: Pattern) -> None:
+        """Give no warning for this pattern, because some rows of the earlier steps have not run."""
+        self._warned.add(pattern.text)
+
     def is_current_log(self, key: str) -> bool:
         """Whether it is the log of an earlier step of this run."""
         return any(

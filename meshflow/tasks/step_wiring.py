@@ -5,23 +5,33 @@ the volume. But if an input stands for many files, only the earlier step can tel
 becomes a parent too. Earlier steps are those behind edges of any kind, also those of `after=` and `finally`.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import UsageError
+from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
 from meshflow.tasks.call_arguments import wire_argument, wire_lists
-from meshflow.tasks.mapping import Mappable, inside_lists
+from meshflow.tasks.mapping import inside_lists
 from meshflow.tasks.row_files import MergedMap
-from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs, result_argument
+from meshflow.tasks.step_call import StepCall, UniqueOutputs, result_argument
+from meshflow.tasks.step_graph import (
+    carried_steps,
+    followed_maps,
+    foretell,
+    is_map,
+    is_table,
+    map_chain,
+    source_steps,
+    step_of,
+)
 from meshflow.tasks.step_writers import record_writer
 from meshflow.tasks.table_task import TableTask
 from meshflow.tasks.wired_task import WiredTask
-from meshflow.volumes.keys import ALL
-from meshflow.volumes.patterns import Pattern
 
 if TYPE_CHECKING:
+    from meshflow.tasks.checkpoint_inputs import Inheritance
     from meshflow.tasks.step import Step
 
 
@@ -67,23 +77,37 @@ def add_step(
     follows = [parent for parent in splits if parent not in inside_lists(lists)]
     if not _has_foreseeable_outputs(wiring, step, follows):
         follows = []
-    sources = _sources(wiring, step)
+    sources = source_steps(wiring, step)
     extra = _unreached(wiring, step, sources)
+    searched = None
+    if is_mapped and wiring.checkpoints:
+        from meshflow.tasks.checkpoint_wiring import through_searches  # Few workflows need it.
+
+        extra, searched = through_searches(wiring, step, follows, sources, extra)
     if is_mapped:
-        if any(_is_mapped(wiring, each) for each in extra):
+        if any(is_map(wiring, each) for each in extra):
             follows = []  # The split must know the rows, to give each its files.
-        is_following = any(_is_mapped(wiring, each) for each in follows)
-        step._splits = (*splits, *([] if is_following else extra))
-    carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
+        is_following = any(is_map(wiring, each) for each in follows)
+        step._splits = (*splits, *(each for each in extra if not is_following or each in wiring.checkpoints.values()))
+    carried = [] if is_mapped else [parent for parent in step._parents if not is_map(wiring, parent)]
     step._note_earlier(sources)
     rivals = tuple(each.name for each in sources if each.name in wiring.rivals)
     wiring.checked_rivals.add(rivals)
     merged = _merged_maps(wiring, step, sources)
-    step._call = StepCall(tuple(follows), tuple(carried), picks, (), merged, rivals, awaited)
+    inheritance = _inheritance(wiring, step._lists or step._arguments)
+    step._call = StepCall(tuple(follows), tuple(carried), picks, (), merged, rivals, awaited, inheritance, searched)
     if is_mapped:
         _require_unique_outputs(wiring, step)
     wiring.connect_files(extra, handle)
     return handle
+
+
+def _inheritance(wiring: Wiring, arguments: Sequence[Any]) -> "Inheritance | None":
+    if not wiring.checkpoints or len(arguments) < 2:
+        return None
+    from meshflow.tasks.checkpoint_wiring import inheritance_of  # Few workflows need it.
+
+    return inheritance_of(wiring, arguments)
 
 
 def _unreached(wiring: Wiring, step: "Step", sources: Sequence["Step"]) -> list[str]:
@@ -93,7 +117,7 @@ def _unreached(wiring: Wiring, step: "Step", sources: Sequence["Step"]) -> list[
         from meshflow.tasks.temporary_readers import record_reader  # Few workflows need it.
 
         names += record_reader(wiring, step)
-    reached = {each.name for parent in (step._parents if names else ()) for each in _carried(wiring, parent)}
+    reached = {each.name for parent in (step._parents if names else ()) for each in carried_steps(wiring, parent)}
     return [name for name in dict.fromkeys(names) if name not in reached]
 
 
@@ -114,27 +138,23 @@ def add_table(wiring: Wiring, table: TableTask, given: Sequence[Any], *, is_mapp
         table._call = StepCall(follows=tuple(parent for parent in parents if parent not in inside))
     else:
         table._arguments = tuple(lists)
-        table._call = StepCall(carried=tuple(parent for parent in table._parents if not _is_mapped(wiring, parent)))
+        table._call = StepCall(carried=tuple(parent for parent in table._parents if not is_map(wiring, parent)))
+    if table._operation.merges_columns:
+        table._call = replace(table._call, inheritance=_inheritance(wiring, lists))
     handle = wiring.add(table, table._parents)
     if is_mapped:
-        _foretell(wiring, table)
+        foretell(wiring, table.follows)
+        for task in (table, *map(wiring.task, map_chain(wiring, table.follows))):
+            task._is_eager = _may_split_at_once(wiring, task)
+            if table._operation.has_one_sided_rows:
+                task._splits_without_results = True
     return handle
 
 
-def _is_table(task: object) -> bool:
-    return isinstance(task, TableTask)
-
-
-def _foretell(wiring: Wiring, table: TableTask) -> None:
-    """Let the maps before it pass on their rows. Those are split at once that no function can deselect, so that wrong
-    keys are found before the work begins."""
-    for task in (table, *map(wiring.task, _chain(wiring, table.follows))):
-        assert isinstance(task, Mappable)
-        steps = [_step(wiring, name) for name in (task.name, *_followed(wiring, task.follows))]
-        task._foretells = task is not table
-        task._is_eager = all(
-            each and (each._takes_values or _is_table(each)) and not each._has_callbacks for each in steps
-        )
+def _may_split_at_once(wiring: Wiring, task: BaseTask) -> bool:
+    """Whether no function can deselect a map. Wrong keys are then found before the work begins."""
+    steps = [step_of(wiring, name) for name in (task.name, *followed_maps(wiring, task.follows))]
+    return all(each and (each._takes_values or is_table(each)) and not each._has_callbacks for each in steps)
 
 
 def _take_workflow_values(wiring: Wiring, step: "Step") -> tuple[str, ...]:
@@ -186,67 +206,11 @@ def _origins(wiring: Wiring, names: list[str]) -> set[str]:
     return seen
 
 
-def _is_mapped(wiring: Wiring, name: str) -> bool:
-    return wiring.task(name).splits is not None
-
-
-def _step(wiring: Wiring, name: str) -> "Step | None":
-    task = wiring.task(name)
-    return cast("Step", task) if isinstance(task, CallableStep) else None
-
-
-def _followed(wiring: Wiring, follows: Sequence[str]) -> list[str]:
-    return [name for name in follows if _is_mapped(wiring, name)]
-
-
-def _carried(wiring: Wiring, name: str) -> Iterator["Step"]:
-    """The steps whose files are in the result of a task."""
-    names, seen = [name], {name}
-    for each in names:
-        if (step := _step(wiring, each)) is not None and step._call is not None:
-            yield step
-            new = [one for one in (*step._call.carried, *_followed(wiring, step.follows)) if one not in seen]
-            names += new
-            seen.update(new)
-
-
-def _sources(wiring: Wiring, step: "Step") -> list["Step"]:
-    """The earlier steps whose outputs the step cannot simply read from its volume."""
-    patterns = step._searched
-    if step.volume not in wiring.volumes:
-        wiring.volumes.append(step.volume)
-    wiring.has_optional = wiring.has_optional or step._optional is not None
-    is_simple = len(wiring.volumes) == 1 and not wiring.rivals and not wiring.has_optional
-    if not patterns and (is_simple or not step._inputs):
-        return []
-    inputs = [Pattern(name.text) for name in step._inputs]
-    before = [*wiring.before(step.name)]
-    labels = {label for name in before if (each := _step(wiring, name)) for label in each._outputs.labels}
-    named = [
-        Pattern(name.text) for name in step._inputs if name.text.strip("${}") not in labels or "$" not in name.text
-    ]
-    rivals = wiring.rivals.intersection(before)
-    found = []
-    for name in before:
-        if (earlier := _step(wiring, name)) is not None and not _is_table(earlier):
-            is_safe = earlier.volume == step.volume and (name not in rivals or len(rivals) == 1)
-            wanted = patterns if is_safe else [*patterns, *inputs]
-            if earlier._optional is not None:  # The volume may have a leftover. A label is empty in its place.
-                optional = [name for at, name in enumerate(earlier._outputs) if at in earlier._optional.places]
-                if any(each.may_overlap(Pattern(name.text)) for each in named for name in optional):
-                    found.append(earlier)
-                    continue
-            texts = [*(name.text for name in earlier._outputs), *earlier._written]
-            if any(ALL in (each.text, text) or each.may_overlap(Pattern(text)) for each in wanted for text in texts):
-                found.append(earlier)
-    return found
-
-
 def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
     """A step as a keyword argument stands for its result or output of that name, or for its only one."""
     picks = {}
     for keyword, value in step._keywords.items() if step._takes_values else ():
-        parent = _step(wiring, value.task) if type(value) is ValueOf else None
+        parent = step_of(wiring, value.task) if type(value) is ValueOf else None
         if parent is None or not parent._takes_values or keyword not in (step.value_names or (keyword,)):
             continue
         own = (*parent.result_names, *parent._outputs.labels)
@@ -260,37 +224,27 @@ def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
     return picks
 
 
-def _chain(wiring: Wiring, follows: Sequence[str], *, by_position: bool = False) -> list[str]:
-    """The maps that a map follows, directly or not. `by_position`: only as far as they have the same rows."""
-    found = _followed(wiring, follows)
-    for name in found:
-        if by_position and _is_table(wiring.task(name)):
-            continue
-        found += [each for each in _followed(wiring, wiring.task(name).follows) if each not in found]
-    return found
-
-
 def _has_foreseeable_outputs(wiring: Wiring, step: "Step", follows: Sequence[str]) -> bool:
     """Whether the names of its outputs are known before the maps that it follows have run. If not, it waits for all
     their rows, because two of them may give the same output."""
     names = {each for name in step._written_names for each in name.placeholders} - step._keywords.keys()
     if not names:
         return True
-    direct = [_step(wiring, name) for name in _followed(wiring, follows)]
-    chain = [_step(wiring, name) for name in _chain(wiring, follows)]
+    direct = [step_of(wiring, name) for name in followed_maps(wiring, follows)]
+    chain = [step_of(wiring, name) for name in map_chain(wiring, follows, ends=wiring.checkpoints)]
     return all(direct) and all(each is None or names.isdisjoint(each.result_names) for each in chain)
 
 
 def _require_unique_outputs(wiring: Wiring, step: "Step") -> None:
     """The outputs are checked by each split that knows a part of the rows."""
-    chain = [_step(wiring, name) for name in _chain(wiring, step.follows, by_position=True)]
+    chain = [step_of(wiring, name) for name in map_chain(wiring, step.follows, by_position=True)]
     steps = [step, *filter(None, chain)]
     paths = {*step._inputs.labels, *(label for each in steps[1:] for label in each._outputs.labels)}
     names = tuple(name for name in step._written_names if paths.isdisjoint(name.placeholders))
-    roots = [each for each in steps if _is_table(each) or len(_followed(wiring, each.follows)) < len(each._lists)]
-    is_closed = len(roots) == 1 and all(each is not None and (each._takes_values or _is_table(each)) for each in chain)
+    roots = [each for each in steps if is_table(each) or len(followed_maps(wiring, each.follows)) < len(each._lists)]
+    is_closed = len(roots) == 1 and all(each is not None and (each._takes_values or is_table(each)) for each in chain)
     for root in roots if names else ():
         assert root._call is not None
-        is_whole = is_closed and (_is_table(root) or not _followed(wiring, root.follows))
+        is_whole = is_closed and (is_table(root) or not followed_maps(wiring, root.follows))
         unique = UniqueOutputs(step.name, names, (*step._keywords, *step._vars), is_whole)
         root._call = replace(root._call, unique=(*root._call.unique, unique))

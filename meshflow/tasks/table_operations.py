@@ -1,4 +1,4 @@
-"""What `group`, `join`, `cross` and `where` do with lists of rows, which are *tables* here.
+"""What `group`, `join`, `cross`, `where` and `concat` do with lists of rows, which are *tables* here.
 
 An operation first *picks* the rows from which each new row is made, and then combines them. To pick, it needs only the
 keys, so it can do so before the steps have run that add the other values.
@@ -10,7 +10,7 @@ number for a number.
 import logging
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import product
@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 from meshflow.errors import UsageError
 from meshflow.labels import label_of
 from meshflow.protocol.older_fields import reads_older_fields
-from meshflow.tasks.foresight import Late, RowsUnknown
+from meshflow.tasks.foresight import PLACEHOLDER, Late, RowsUnknown
 from meshflow.tasks.mapping import MAX_ROWS
 from meshflow.tasks.step_rows import are_equal, column
 from meshflow.volumes.keys import format_keys
@@ -44,6 +44,13 @@ class Operation(ABC):
 
     keys: tuple[str, ...]
     verb: ClassVar[str]
+    has_one_sided_rows: ClassVar[bool] = False
+    """Whether a new row may come from only one of several tables."""
+
+    @property
+    def merges_columns(self) -> bool:
+        """Whether the columns of several tables meet under their own names."""
+        return False
 
     @property
     def drops_rows(self) -> bool:
@@ -61,12 +68,30 @@ class Operation(ABC):
     def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
         """The new row from the rows of one pick."""
 
-    def rows(self, tables: Sequence[Table], picks: Sequence[Pick]) -> list[dict[str, Any]]:
-        """The new rows."""
+    def rows(
+        self,
+        tables: Sequence[Table],
+        picks: Sequence[Pick],
+        combine: Callable[[Sequence[Table]], dict[str, Any]] | None = None,
+    ) -> list[dict[str, Any]]:
+        """The new rows. `combine` replaces the method of this name."""
+        combine = combine or self.combine
         return [
-            self.combine([[table[at] for at in places] for table, places in zip(tables, pick, strict=True)])
+            combine([[table[at] for at in places] for table, places in zip(tables, pick, strict=True)])
             for pick in picks
         ]
+
+    def can_verify(self, tables: Sequence[Table], picks: Sequence[Pick]) -> bool:
+        """Whether instances would notice that a function has changed a foreseen key. None sees a dropped row."""
+        return not self.drops_rows
+
+    def makes_row(self, parts: Sequence[Table]) -> bool:
+        """Whether the rows of a pick suffice, of which stopped tasks may not have made some."""
+        return all(parts)
+
+    def empty_row(self, tables: Sequence[Table]) -> Row | None:
+        """What a row without a partner is combined with; None: every row has one."""
+        return None
 
     def keys_in(self, table: int) -> tuple[str, ...]:
         """The names of its keys in the table with this number."""
@@ -165,6 +190,11 @@ class Join(Operation):
         return self.drops_unmatched
 
     @property
+    def merges_columns(self) -> bool:
+        """With prefixes or other keys, the sides are different things, such as a sample and its control."""
+        return self.names is None and self.keys == self.other_keys
+
+    @property
     def sides(self) -> tuple[str, str]:
         """Its prefixes."""
         return self.names or ("left", "right")
@@ -181,7 +211,8 @@ class Join(Operation):
         problems = [f"only the {sides[at]} rows have {self._named(keys, at)}" for at, keys in alone if keys]
         if problems and not self.drops_unmatched:
             raise BadKeys(
-                f"keys of a join do not match: {'; '.join(problems)}; to leave them out, give unmatched='drop'"
+                f"keys of a join do not match: {'; '.join(problems)}; to leave them out, give unmatched='drop'; "
+                "to keep all left rows, unmatched='keep'"
             )
         folded = {_loosely(key): key for key in right.keys() - left.keys()}
         for key in sorted(key for key in left.keys() - right.keys() if _loosely(key) in folded):
@@ -215,10 +246,70 @@ class Join(Operation):
 
 
 @dataclass(frozen=True, slots=True)
+class LeftJoin(Join):
+    """Also one row for each left row without a partner. Right rows without a partner are dropped."""
+
+    declared: tuple[str, ...] = ()
+    """The columns of the right table, in case it has no rows."""
+    has_one_sided_rows = True
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """In the order of the left rows."""
+        pairs = Join.picks(self, tables)
+        matched = {left[0] for left, _ in pairs}
+        alone: list[Pick] = [((place,), ()) for place in range(len(tables[0])) if place not in matched]
+        self._limit(len(pairs) + len(alone))
+        return sorted(pairs + alone)
+
+    def can_verify(self, tables: Sequence[Table], picks: Sequence[Pick]) -> bool:
+        """Only if every right row has a partner."""
+        return len({place for _, right in picks for place in right}) == len(tables[1])
+
+    def makes_row(self, parts: Sequence[Table]) -> bool:
+        """The left row suffices."""
+        return bool(parts[0])
+
+    def empty_row(self, tables: Sequence[Table]) -> Row:
+        """The columns of the right table, each like an empty cell of a sheet."""
+        columns = (name for row in tables[1] for name in row if name != PLACEHOLDER)
+        return dict.fromkeys(columns if tables[1] else self.declared, "")
+
+
+@dataclass(frozen=True, slots=True)
+class Concat(Operation):
+    """The rows of all tables, one table after the other."""
+
+    verb = "concat"
+    has_one_sided_rows = True
+
+    def picks(self, tables: Sequence[Table]) -> list[Pick]:
+        """As for all operations."""
+        self._limit(sum(map(len, tables)))
+        return [
+            tuple((place,) if other == at else () for other in range(len(tables)))
+            for at, table in enumerate(tables)
+            for place in range(len(table))
+        ]
+
+    def makes_row(self, parts: Sequence[Table]) -> bool:
+        """Only one table has the row."""
+        return any(parts)
+
+    def combine(self, parts: Sequence[Table]) -> dict[str, Any]:
+        """As for all operations."""
+        return next(dict(row) for rows in parts for row in rows)
+
+
+@dataclass(frozen=True, slots=True)
 class Cross(Operation):
     """One row for each combination. The last table changes fastest."""
 
     verb = "cross"
+
+    @property
+    def merges_columns(self) -> bool:
+        """It has no prefixes."""
+        return True
 
     def picks(self, tables: Sequence[Table]) -> list[Pick]:
         """As for all operations."""

@@ -7,6 +7,7 @@ Invariant: an instance picks again among its real rows, and fails unless it find
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -19,8 +20,10 @@ from meshflow.models.task_data import RETURNED, MultiTaskData, returned_by
 from meshflow.models.wiring import map_leaves
 from meshflow.pickling.buffers import BorrowedValue, load
 from meshflow.protocol.graph import instance_name
+from meshflow.protocol.older_fields import reads_older_fields
+from meshflow.protocol.records import Links
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.foresight import Foresight, Late, RowsUnknown, foreseen, foresight_of
+from meshflow.tasks.foresight import PLACEHOLDER, Foresight, Late, RowsUnknown, foreseen, foresight_of
 from meshflow.tasks.mapping import Split, as_list
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_rows import Rows, join_rows
@@ -28,6 +31,7 @@ from meshflow.tasks.table_operations import BadKeys, Operation, Pick, Row, Table
 from meshflow.volumes.output_files import entries_of
 
 
+@reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class Sources:
     """The row of an instance."""
@@ -35,6 +39,10 @@ class Sources:
     parts: tuple[list[Row | str], ...]
     """For each table: rows, or the names of the instances that return them."""
     key: tuple[str, ...]
+    empty_row: Row | None = None
+    """As `Operation.empty_row`."""
+    example: str = ""
+    """The instance whose row has the columns for `empty_row`, if a function decides on these."""
 
 
 class TableTask(CallableStep):
@@ -44,6 +52,7 @@ class TableTask(CallableStep):
     _takes_values = False
     _key: tuple[str, ...] | None = None
     """That which the split has foreseen for this instance."""
+    _empty_row: Row | None = None
 
     def __init__(self, name: str, operation: Operation, columns: Sequence[str], queue: str) -> None:
         super().__init__(name, queue=queue)
@@ -66,20 +75,39 @@ class TableTask(CallableStep):
     ) -> Action:
         """Raises: as `Operation.picks`."""
         assert self._bound is not None
+        tables = [[*self._table(at, each).values()] for at, each in enumerate(self._bound.arguments)]
         if self._key is None:
-            tables = [[*self._table(at, each).values()] for at, each in enumerate(self._bound.arguments)]
-            data[RETURNED] = (self._operation.rows(tables, self._operation.picks(tables)),)
+            data[RETURNED] = (self._rows(tables, self._operation.picks(tables)),)
             return Action(data)
-        tables = [[row for row in each if row is not None] for each in self._bound.arguments]
-        if not all(tables):
+        if not self._operation.makes_row(tables):
             raise StopTask("the task before it has made no row")
         for key in {self._operation.key_of(row, at) for at, table in enumerate(tables) for row in table} - {self._key}:
             raise UsageError(
                 f"{self._operation.verb} goes by {', '.join(self._operation.keys)}, which a task before it has changed "
                 f"from {', '.join(self._key)} to {', '.join(key)}; give the new value another name"
             )
-        data[RETURNED] = (self._operation.combine(tables),)
+        data[RETURNED] = (self._combine(tables, self._empty_row),)
         return Action(data)
+
+    def _rows(self, tables: Sequence[Table], picks: Sequence[Pick]) -> list[dict[str, Any]]:
+        empty_row = self._operation.empty_row(tables)
+        return self._operation.rows(tables, picks, lambda parts: self._combine(parts, empty_row))
+
+    def _combine(self, parts: Sequence[Table], empty_row: Row | None) -> dict[str, Any]:
+        operation, inheritance = self._operation, self._call and self._call.inheritance
+        if any(PLACEHOLDER in row for rows in parts for row in rows):
+            plain = [[{name: row[name] for name in row if name != PLACEHOLDER} for row in rows] for rows in parts]
+            return self._combine(plain, empty_row) | {PLACEHOLDER: Late}
+        if empty_row is not None and not parts[1]:
+            own = {name: value for name, value in parts[0][0].items() if name not in operation.keys}
+            return self._combine([parts[0], [empty_row]], None) | own
+        if not inheritance:
+            return operation.combine(parts)
+        row = operation.combine(inheritance.resolve(parts, operation.keys))
+        if not inheritance.is_exact:  # A column that has yielded may be an own one, and so keeps its prefixed name.
+            with suppress(UsageError):
+                return operation.combine(parts) | row
+        return row
 
     def _table(self, at: int, value: Any) -> dict[int, Row]:
         """The rows of an argument by their places, without those that stopped tasks have not made."""
@@ -111,29 +139,55 @@ class TableTask(CallableStep):
             own = [[numbers[parent][place] for place in each] for each in own] if parent in numbers else own
             parts.append([[instance_name(parent, number) for number in each] for each in own])
             links[parent] = [[*dict.fromkeys(a + b)] for a, b in zip(links.get(parent, own), own, strict=True)]
+        empty_row = self._operation.empty_row([[*table.values()] for table in tables])
+        examples = {} if empty_row is None else self._link_example(picks, ahead, links)
         cells = [
-            (Sources(each, self._operation.key_of(row)),)
-            for row, each in zip(rows, zip(*parts, strict=True), strict=True)
+            (Sources(each, self._operation.key_of(row), empty_row, examples.get(at, "")),)
+            for at, (row, each) in enumerate(zip(rows, zip(*parts, strict=True), strict=True))
         ]
         linked = {parent: tuple(map(tuple, each)) for parent, each in links.items()}
-        known = [*map(foreseen, rows)]
+        return self._split_with(cells, Foresight(rows, is_sure), linked)
+
+    def _link_example(
+        self, picks: Sequence[Pick], ahead: Mapping[str, Foresight], links: dict[str, list[list[int]]]
+    ) -> dict[int, str]:
+        """Let the rows without a partner wait for one right row, unless the columns of the right rows are foreseen.
+        Returns `Sources.example` by the numbers of these rows."""
+        parent = getattr(self._lists[1], "task", "")
+        if parent not in ahead or ahead[parent].is_sure:
+            return {}
+        number = next((at for at, row in enumerate(ahead[parent].rows) if PLACEHOLDER not in row), 0)
+        alone = [at for at, pick in enumerate(picks) if not pick[1]]
+        for at in alone:
+            links[parent][at] = [*dict.fromkeys([*links[parent][at], number])]
+        return dict.fromkeys(alone, instance_name(parent, number))
+
+    def _split_with(self, cells: list[tuple[Sources]], expected: Foresight, links: Links) -> Split:
+        known = [*map(foreseen, expected.rows)]
         single = [{name: value for name, value in row.items() if isinstance(value, str | int | float)} for row in known]
-        return Split(cells, {"row": single}, Foresight(known, is_sure), linked)
+        return Split(cells, {"row": single}, Foresight(known, expected.is_sure), links)
 
     def _pick(self, tables: Sequence[Table], *, is_sure: bool) -> tuple[list[Pick], list[dict[str, Any]]]:
-        if not is_sure and self._operation.drops_rows:  # No instance would notice that a dropped row has changed.
-            raise RowsUnknown
+        operation = self._operation
         try:
-            picks = self._operation.picks(tables)
+            if any(PLACEHOLDER in row for table in tables for row in table):
+                from meshflow.tasks.table_placeholders import pick_with_placeholders  # Few runs need it.
+
+                tables, picks = pick_with_placeholders(operation, tables)
+            else:
+                picks = operation.picks(tables)
         except BadKeys:
             if is_sure:
                 raise
             raise RowsUnknown from None
-        return picks, self._operation.rows(tables, picks)
+        if not is_sure and not operation.can_verify(tables, picks):
+            raise RowsUnknown
+        return picks, self._rows(tables, picks)
 
     def _check_outputs(self, rows: Table, *, is_sure: bool) -> None:
         """The maps that follow it must not write a file twice."""
         assert self._call is not None
+        rows = [row for row in rows if PLACEHOLDER not in row]
         late = {name for row in rows for name, value in foreseen(row).items() if value is Late}
         known = {at: {name: "..." if name in late else row[name] for name in row} for at, row in enumerate(rows)}
         for unique in self._call.unique:
@@ -157,3 +211,5 @@ class TableTask(CallableStep):
             [returned_by(results[each]) if isinstance(each, str) else each for each in part] for part in sources.parts
         ]
         self._name, self._row, self._lists, self._row_files, self._key = instance, tuple(tables), (), files, sources.key
+        example = returned_by(results[sources.example]) if sources.example else None
+        self._empty_row = dict.fromkeys(example, "") if isinstance(example, Mapping) else sources.empty_row

@@ -12,6 +12,7 @@ from meshflow.models.wiring import Handle, Wiring
 from meshflow.protocol.graph import AFTER_SLOT
 from meshflow.tasks.file_names import FileName
 from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_graph import pattern_columns
 from meshflow.tasks.table_operations import Join
 from meshflow.tasks.table_task import TableTask
 from meshflow.tasks.temporary_files import Remover
@@ -59,7 +60,11 @@ def _outputs_named(wiring: Wiring, step: CallableStep, label: str) -> list[str] 
     seen = {*ahead}
     for name, wanted in ahead:
         task, labels = wiring.task(name), [wanted]
-        if not isinstance(task, CallableStep) or not task._passes_rows or wanted in task.result_names:
+        if (
+            not isinstance(task, CallableStep)
+            or not task._passes_rows
+            or wanted in (*task.result_names, *pattern_columns(wiring, name))
+        ):
             if name in wiring.readers or not wiring.readers.keys().isdisjoint(wiring.before(name)):
                 return None
         elif wanted in task._outputs.labels:

@@ -182,7 +182,7 @@ class DagRun(TaskGraph):
         """The state and the outcome that the run has, or would have if it ended now."""
         outcome = self.outcome
         if self.missing.tolerated and self.end_state is State.FAILED and self.ended is None:
-            outcome = outcome.with_remark(self.missing.summary(self._describe))
+            outcome = outcome.with_remark(self.missing.summary(self._describe, self.is_search))
         return run_ended(self.end_state, outcome, self._notes)
 
     def is_halted(self, task: int) -> bool:
@@ -258,9 +258,10 @@ class DagRun(TaskGraph):
             [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
         )
 
-    def inputs(self, task: int, of: Collection[str] | None = None) -> tuple[Input, ...]:
+    def inputs(self, task: int, of: Collection[str] | None = None, *, so_far: bool = False) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
-        first, with the results of the instances that it follows as items. `of`: only the parents with these names."""
+        first, with the results of the instances that it follows as items. `of`: only the parents with these names.
+        `so_far`: without the instances that have not ended, for a dry run."""
         row, followed, missing = self.rows.get(task), self.followed(task), self.missing.causes
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
@@ -274,6 +275,7 @@ class DagRun(TaskGraph):
                 continue
             inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value, parent in self._mapped))
             items = [item for item in self.instances(parent) if item not in missing]
+            items = [item for item in items if item in self.ends] if so_far else items
             inputs += [Input(self.tasks.names[item], None, self.ends[item].value, is_item=True) for item in items]
         return tuple(inputs)
 
@@ -722,13 +724,16 @@ class DagRun(TaskGraph):
             if parent in causes:
                 return causes[parent]
             if gaps := self.missing.instances.get(parent):
+                if spec.splits_without_results and parent in self.followed(task):
+                    continue
                 goes_on = parent in self.followed(task) or self._skips_failed(parent)
                 if not goes_on or len(gaps) == len(self.instances(parent)):
                     return causes[gaps[0]]
         return None
 
     def _may_run(self, task: int) -> bool:
-        name, missing = self.tasks.names[task], self.missing.causes
+        name = self.tasks.names[task]
+        missing = () if self.tasks.shapes[task].splits_without_results else self.missing.causes
         if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
             return True
         voters = [parent for parent, slot in self._parents[task] if slot not in (FILES_SLOT, *_ORDER_SLOTS)]

@@ -45,13 +45,13 @@ class Failures:
         """Whether a retry will run the task again."""
         return task in self.causes or task in self.incomplete
 
-    def summary(self, describe: Callable[[int], str]) -> str:
+    def summary(self, describe: Callable[[int], str], is_search: Callable[[int], bool]) -> str:
         """A remark on the failures after the first one, and on their consequences."""
         others, blocked_count = [*self.tolerated][1:], len(self.causes) - len(self.tolerated)
         notes = [f"also failed: {_listed(others, describe)}"] if others else []
         notes += [f"tasks that did not run: {blocked_count}"] if blocked_count else []
-        if self.incomplete:
-            notes.append(f"went on without them: {_listed([*self.incomplete], describe)}")
+        if incomplete := [task for task in self.incomplete if not is_search(task)]:
+            notes.append(f"went on without them: {_listed(incomplete, describe)}")
         return "; ".join(notes)
 
 

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
-from meshflow.protocol.graph import AFTER_SLOT, DagSpec, Tasks, TaskSpec
+from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec
 from meshflow.protocol.records import RowInputs, TaskEnded
 
 T = TypeVar("T")
@@ -103,6 +103,11 @@ class TaskGraph:
     def remover_of(self, task: int) -> int | None:
         """The task that removes its temporary outputs; None: there is none yet."""
         return next((each for each in self.removers(task) if (task, AFTER_SLOT) not in self._parents[each]), None)
+
+    def is_search(self, task: int) -> bool:
+        """Whether it is the search of a checkpoint (`tasks/checkpoint.py`)."""
+        shape, children = self.tasks.shapes[task], self._children[task]
+        return shape.always and shape.is_builtin and any((task, FILES_SLOT) in self._parents[each] for each in children)
 
     def is_last(self, task: int) -> bool:
         """Whether nothing follows it, or its map, except the removers of other steps."""

@@ -9,13 +9,14 @@ from meshflow.models.task_data import MultiTaskData, append_instance_result, com
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
 from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.protocol.graph import AFTER_FILES_SLOT
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.foresight import FORESIGHT_KEY, RowsUnknown
+from meshflow.tasks.foresight import FORESIGHT_KEY, INSTANCES_KEY, RowsUnknown
 from meshflow.tasks.mapping import Mappable, Split
 from meshflow.volumes.output_files import OUTPUTS_KEY
 
@@ -42,6 +43,8 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
         data = empty_map_result() if is_omitted else load_data(content_of(each.value, files))
         if each.is_item:
             append_instance_result(items := inputs[-1][2], data)
+            if inputs[-1][1] == AFTER_FILES_SLOT:
+                items.default_dataset.data.setdefault(INSTANCES_KEY, {})[each.task] = data
             if OUTPUTS_KEY in data:
                 items.default_dataset.data.setdefault(OUTPUTS_KEY, {}).update(data[OUTPUTS_KEY])
         else:

@@ -102,7 +102,7 @@ def _until(spec: DagSpec, names: Sequence[str]) -> DagSpec:
         givers = {edge.parent for edge in own if edge.slot not in (AFTER_SLOT, AFTER_FILES_SLOT)}
         if task.is_remover and givers.isdisjoint(targets) and kept >= {edge.parent for edge in own}:
             added.add(at)
-        elif task.always and at not in kept and kept >= givers and not task.has_files:
+        elif task.always and at not in kept and kept >= givers and not (task.has_files or task.is_builtin):
             added.add(at)
             edges += [Edge(each, at, AFTER_SLOT) for each in targets if all(edge.parent != each for edge in own)]
     places = {old: new for new, old in enumerate(sorted(kept | added))}
