@@ -43,6 +43,8 @@ PROBE, REMAKE = "/probe", "/remake"
 """Among the same in one job: its task must not run (`core/owner/probes.py`); it must, for its temporary outputs."""
 LAST = "/last"
 """Also there, with `--only`: nothing follows its task, so a result without its temporary outputs is of no use."""
+UNBUILT = "/unbuilt"
+"""Added by a node for its own task process: the job is tried without its environment (`runner/unbuilt.py`)."""
 
 DIGITS = 24
 

@@ -395,6 +395,46 @@ def test_step_with_files_runs_again_in_another_environment(project: RealMesh) ->
     assert "its declared environment" in project.cli("submit", "flow.py", "--dry-run").stdout
 
 
+KEPT_STEPS = """
+import os
+from meshflow import ShellTask, Volume, task, workflow
+
+show = ShellTask("show", "gauge > $out", outputs={"out": "shown/$n"})
+
+@task(outputs=["version.txt"])
+def write(label):
+    import gauge
+    with open("version.txt", "w") as file:
+        file.write(label + gauge.__version__)
+
+@workflow(cache=True, volume=Volume("v", os.getcwd()), environment="old.txt")
+def flow(label: str):
+    shown = show.map([{"n": n, "k": "x"} for n in "ab"])
+    ShellTask("merge", "cat $out > all$k", inputs=["$out"], outputs=["all$k"]).map(shown.group("k"))
+    write(label)
+"""
+
+
+def test_environment_is_built_only_for_a_step_that_must_run(project: RealMesh) -> None:
+    project.write("flow.py", KEPT_STEPS)
+    builds = project.folder / "cache/meshflow/environments"
+    assert "(4 ran, 0 kept)" in project.cli("submit", "flow.py", "label=a", "--wait").stderr
+    shutil.rmtree(builds)
+    assert "nothing to do, 4 tasks kept" in project.cli("submit", "flow.py", "label=a", "--wait").stderr
+    assert not builds.exists()
+    assert "(1 ran, 3 kept)" in project.cli("submit", "flow.py", "label=b", "--wait").stderr
+    assert (project.work / "version.txt").read_text() == "b1.0"
+
+
+def test_objects_of_packages_are_split_only_in_their_environment(project: RealMesh) -> None:
+    source = KEPT_STEPS.replace('"k": "x"}', '"k": "x", "v": Version("1")}').replace(
+        "import os", "import os\nfrom packaging.version import Version"
+    )
+    project.write("flow.py", source)
+    said = project.cli("submit", "flow.py", "label=a", "--wait").stderr
+    assert "task 'show' failed" in said  # Only the node's own Python has that package.
+
+
 def test_program_of_an_environment_uses_no_relative_paths(project: RealMesh) -> None:
     step = "ShellTask('a', 'gauge', environment='old.txt')"
     flow = project.write(

@@ -22,7 +22,7 @@ from meshflow.packing.datasets import dump_data, load_data
 from meshflow.pickling import random_streams
 from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
-from meshflow.protocol.dependencies import OTHER_VERSIONS, Dependency, Kind
+from meshflow.protocol.dependencies import OTHER_VERSIONS, UNBUILT, Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
@@ -171,7 +171,9 @@ def version_notes(recorded: Iterable[Dependency]) -> list[Note]:
 
 def with_versions(kept: AttemptEnd | None, job: DagJob) -> AttemptEnd | None:
     """A kept result with the notes on its versions; None if it must be made again for them."""
-    if kept is None or not (notes := version_notes(dependencies.decode(kept.dependencies).dependencies)):
+    if kept is None or UNBUILT in job.forced:  # The versions of the node are not those of the environment.
+        return kept
+    if not (notes := version_notes(dependencies.decode(kept.dependencies).dependencies)):
         return kept
     return None if OTHER_VERSIONS in job.forced else replace(kept, outcome=kept.outcome.with_notes(notes))
 

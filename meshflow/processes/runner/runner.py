@@ -59,7 +59,7 @@ from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
+from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -265,6 +265,8 @@ class TaskRunner:
             observer.listen()
             observer.enter_run(job.attempt.run)
         match job:
+            case TaskJob() | InstanceJob() if UNBUILT in job.forced:
+                end = self._run_unbuilt(job, number, files)
             case TaskJob() | InstanceJob():
                 end = self._run(job, job.name, number, files)
             case PackJob():
@@ -386,6 +388,13 @@ class TaskRunner:
             spare.settle(keep=not is_last and self._link.has_task())
         return ended, started_at, ended_at, is_last
 
+    def _run_unbuilt(self, job: SingleJob, number: int, files: _Files) -> _End:
+        from meshflow.processes.runner import unbuilt  # Few tasks need it.
+
+        unbuilt.unpickled_packages()
+        ended, started_at, ended_at, is_last = self._run(job, job.name, number, files)
+        return unbuilt.checked(ended, job), started_at, ended_at, is_last
+
     def _failure(self, exc: BaseException) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
@@ -470,6 +479,9 @@ class TaskRunner:
         return _with_temporary(ended, task, job)
 
     def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:
+        if UNBUILT in job.forced and task.job_need_functions:
+            observer.end()
+            return _MUST_RUN
         ended, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
         observer.end()
         if not ended.rows or not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
@@ -514,6 +526,8 @@ def _answer_for(
         return _with_temporary(kept, task, job), entry
     if not is_wanted:
         return AttemptEnd(State.SKIPPED, Outcome(Cause.LEFT_OUT), b"", None), entry
+    if UNBUILT in forced and (task._job_role != "builtin" or task._starts_run):
+        return _MUST_RUN, entry
     if PROBE in forced:
         store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
         return (

@@ -53,6 +53,10 @@ class Assignment(Struct, frozen=False, eq=False):
     interpreter: Interpreter | None = None
     printed_bytes: int = 0
     """What the build of its environment has written to its standard error."""
+    original: Job | None = None
+    """While the job is tried without its environment: the job as its owner has sent it."""
+    has_dropped_output: bool = False
+    """Whether the job has printed something meanwhile. It then runs again, because the output may be wrong."""
 
     def __post_init__(self) -> None:
         self.attempts = self.job.attempts

@@ -20,7 +20,7 @@ from meshflow.interpreter.installed_packages import Installed, installed, is_sta
 from meshflow.interpreter.loaded_modules import INSTALLED
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.processes.supervisor.launcher import task_environment
-from meshflow.protocol.environment import Environment
+from meshflow.protocol.environment import FOLDER, Environment
 from meshflow.protocol.profile import ACTIVATED, ACTIVATED_PYTHON, Interpreter, profile_of
 from meshflow.protocol.software import PYTHON_PACKAGE, Fit, Software
 from meshflow.protocol.structs import Struct, field, msgspec
@@ -96,6 +96,16 @@ class Interpreters:
             return choice
         self._pending.setdefault(key, []).append(then)
         return None
+
+    def would_build(self, run: RunId, profile: bytes) -> bool:
+        """Whether `choose` would begin to build the declared environment of this profile."""
+        from meshflow.environments import builds, places  # Most nodes need none.
+
+        environment = profile_of(profile).environment
+        if environment is None or environment.kind == FOLDER or environment.digest in self._children:
+            return False
+        is_chosen = self._choices.get((run, profile), (None, 0.0))[0] is not None
+        return not is_chosen and builds.find(environment, places.root_of(self._root)) is None
 
     async def close(self) -> None:
         """End all probes and builds."""

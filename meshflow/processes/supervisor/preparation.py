@@ -15,12 +15,17 @@ from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.interpreters import Choice, Interpreters
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.jobs import Job
-from meshflow.protocol.profile import profile_of
+from meshflow.protocol.dependencies import OTHER_VERSIONS, UNBUILT
+from meshflow.protocol.jobs import InstanceJob, Job, TaskJob
+from meshflow.protocol.profile import Interpreter, profile_of
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import Fit
+from meshflow.protocol.structs import replace
 
 _MAX_PRINTED_BYTES = 1024 * 1024
+
+_WITHOUT_ENVIRONMENT = Interpreter(UNBUILT, ())
+"""The Python of the node, in processes that no other jobs use."""
 
 
 class PreparationEvents(Protocol):
@@ -65,7 +70,21 @@ class Preparation:
             answer(choice.fit)
 
     def begin(self, assignment: Assignment) -> None:
-        """Prepare a job that has just begun to wait."""
+        """Prepare a job that has just begun to wait. No environment is built before a job turns out to need it."""
+        job = assignment.job
+        if (
+            isinstance(job, TaskJob | InstanceJob)
+            and profile_of(job.profile).environment is not None
+            and OTHER_VERSIONS not in job.forced
+            and self._interpreters.would_build(job.attempt.run, job.profile)
+        ):
+            assignment.original, assignment.job = job, replace(job, forced=(*job.forced, UNBUILT))
+            assignment.interpreter = _WITHOUT_ENVIRONMENT
+        else:
+            self.choose_interpreter(assignment)
+
+    def choose_interpreter(self, assignment: Assignment) -> None:
+        """Give a waiting job its Python, and build its environment if necessary."""
         run, profile = assignment.attempt.run, assignment.job.profile
 
         def chosen(choice: Choice) -> None:  # The job may have been divided or recalled by now.

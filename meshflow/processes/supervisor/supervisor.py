@@ -320,6 +320,7 @@ class Supervisor:
                 assignment.may_repeat,
             )
             each.is_prepared, each.interpreter = assignment.is_prepared, assignment.interpreter
+            each.original = assignment.original
             self._jobs[each.attempt] = each
         assignment.attempts = assignment.attempts[:start]
         return singles
@@ -357,6 +358,16 @@ class Supervisor:
         """A job fails on this node."""
         self._refuse(assignment, Outcome(Cause.UNLOADABLE, reason))
 
+    def _start_in_environment(self, tried: Assignment) -> None:
+        """Start a job again that could not do without its environment. For its owner, this is the same attempt."""
+        assert tried.original is not None
+        if tried.timeout is not None:
+            tried.timeout.cancel()
+        assignment = Assignment(tried.original, tried.codes, tried.files, stopping=tried.stopping)
+        self._jobs[assignment.attempt] = assignment
+        self._allocator.waiting.appendleft(assignment)
+        self.preparation.choose_interpreter(assignment)
+
     # --- what is heard of processes (PoolEvents) ---
 
     def died(self, process: TaskProcess, end: ProcessExit) -> None:
@@ -377,6 +388,9 @@ class Supervisor:
         self._allocator.requeue(recalled)
         self._allocator.busy.pop(process.number, None)
         for each in lost:  # There are several if it has continued after invalid data, or if a task has stolen a job.
+            if each.original is not None and not process.kill_outcome:
+                self._start_in_environment(each)
+                continue
             # If a pack has sent invalid data, its tasks run again one by one, which shows the responsible one. The jobs
             # behind it are not responsible.
             runs_again = each.may_repeat and (
@@ -397,7 +411,10 @@ class Supervisor:
 
     def printed(self, attempt: Attempt, chunk: WriteOutput) -> None:
         """A task printed something."""
-        self._events.reported(Output(attempt, chunk))
+        if (assignment := self._jobs.get(attempt)) is not None and assignment.original is not None:
+            assignment.has_dropped_output = True
+        else:
+            self._events.reported(Output(attempt, chunk))
 
     def disconnected(self, process: TaskProcess) -> None:
         """A process has closed its connection. Either it has died, which will be reported at once, or its task has
@@ -508,7 +525,10 @@ class Supervisor:
         )
         if ended.outcome is not None:
             finished = with_outcome(finished, _with_error_tail(ended.outcome, error_tail))
-        self._events.finished(finished, large, persist=head.job.persists(attempt))
+        if head.original is not None and (ended.state is State.FAILED or head.has_dropped_output):
+            self._start_in_environment(head)
+        else:
+            self._events.finished(finished, large, persist=head.job.persists(attempt))
         if is_spent:
             del self._allocator.busy[process.number]
             self._pool.replace(process, may_have_threads=True)
