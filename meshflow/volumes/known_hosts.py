@@ -64,6 +64,9 @@ class KnownHost:
         """A transport of paramiko."""
         import paramiko
 
+        library_log = logging.getLogger("paramiko")
+        if not library_log.level and library_log.getEffectiveLevel() == logging.INFO:
+            library_log.setLevel(logging.WARNING)  # Each connection would add three lines to the output of a task.
         transport = paramiko.Transport(*arguments, **options)
         kinds, security = {each.kind for each in self._entries() if not each.marker}, transport.get_security_options()
         # A server has keys of several kinds, and shows the first that the client asks for.

@@ -58,6 +58,12 @@ def result(mesh: RealMesh, run: str) -> object:
         return client.run(run).result()
 
 
+def test_equal_file_in_both_folders_is_not_noted(calm: RealMesh, project: Path) -> None:
+    (project / "gain.txt").write_text("7")
+    said = submit(calm, project, SCALED, "--wait")[1]
+    assert ("flow completed" in said, NOTE in said) == (True, False)
+
+
 def test_every_view_says_once_that_tasks_have_read_in_another_folder(calm: RealMesh, project: Path) -> None:
     run, followed = submit(calm, project, SCALED, "--follow")
     shown = [calm.cli(*words, run) for words in (["logs"], ["logs", "-f"], ["explain"])]

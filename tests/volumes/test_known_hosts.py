@@ -1,6 +1,7 @@
 """The keys of SSH servers."""
 
 import hmac
+import logging
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -48,6 +49,15 @@ def test_new_host_is_recorded_and_changed_key_is_rejected_before_login(sftp_port
         with pytest.raises(VolumeFailed, match=said):
             use(sftp_port, file, password="is never sent")
         assert file.read_text() == text
+
+
+def test_connection_adds_no_lines_to_the_output_of_a_task(
+    sftp_port: int, file: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.NOTSET, "paramiko")
+    caplog.set_level(logging.INFO)
+    use(sftp_port, file)
+    assert caplog.messages == []
 
 
 def test_known_host_key_type_is_preferred(sftp_port: int, file: Path) -> None:

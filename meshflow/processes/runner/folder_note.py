@@ -4,7 +4,7 @@ import os
 import posix
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import FrameType
 from typing import Any
@@ -13,12 +13,13 @@ from meshflow.core.run import notes
 from meshflow.dependencies import frames
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.paths import WORKING_FOLDER
+from meshflow.dependencies.states import file_state_like
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.packing.calls import remote_folder_of
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol import wire
-from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Kind, decode, may_have
+from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Dependency, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
@@ -34,7 +35,9 @@ _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.ch
 
 
 def _both(folder: str, users: str) -> str:
-    lack = "" if os.path.isdir(users) else ", which that host lacks; only code travels, so first copy or share it"
+    lack = (
+        "" if os.path.isdir(users) else ", which that host lacks; tasks can start there only after you copy or share it"
+    )
     return f"{folder} (the folder of their node, not {users}{lack})"
 
 
@@ -120,6 +123,8 @@ class FolderCheck:
         users = (uses or may_miss) and (chosen or self._folder_of(run, ask))
         if not users or os.path.realpath(users) == self._folder:
             return outcome
+        if not error_text and self._reads_equal_files(found, users):
+            return outcome
         is_used = uses - {POSSIBLE} or (uses and any(self._leads_astray(each.name, users) for each in found))
         words = _RELATIVE.findall(error_text) if may_miss else ()
         if (
@@ -130,6 +135,15 @@ class FolderCheck:
             return outcome
         outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
+
+    def _reads_equal_files(self, found: Sequence[Dependency], users: str) -> bool:
+        """Whether the task has only read, and the user's folder has equal files at the same relative paths."""
+        files = [each for each in found if each.name.startswith("/") and each.kind is not Kind.CWD]
+        return any(each.state and self._leads_astray(each.name, users) for each in files) and all(
+            each.kind is Kind.READ
+            and each.state == file_state_like(os.path.join(users, os.path.relpath(each.name, self._folder)), each.state)
+            for each in files
+        )
 
     def _leads_astray(self, path: str, users: str) -> bool:
         """Whether an absolute path may have been made from the current folder."""
