@@ -21,6 +21,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.views.run import TaskView
+from meshflow.views.work import kept_tasks
 
 _MAX_UNGROUPED = 24
 """Up to this number, each task has its own box. If there are more, tasks share a box if their names differ only in the
@@ -55,6 +56,10 @@ class Box(Struct, frozen=False):
     """Whether one of its tasks is on the critical path."""
     all_started: bool = True
     """Whether its stopped tasks have stopped themselves."""
+    kept: int = 0
+    """The number of its completed tasks that have the result of an earlier run."""
+    is_builtin: bool = True
+    """Whether it has only MeshFlow's own tasks, such as groups and joins."""
 
     @property
     def state(self) -> str:
@@ -132,6 +137,7 @@ def draw_dag(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
         box = boxes.get(key) or boxes.setdefault(key, Box(spec.tasks[index].name, places[index]))
         box.layer = min(box.layer, places[index])
         box.is_critical |= index in on_critical_path
+        box.is_builtin = box.is_builtin and spec.tasks[index].is_builtin
         _count(box, tasks[index], tasks)
     numbers = {key: number for number, key in enumerate(boxes)}
     arrows = dict.fromkeys((numbers[keys[edge.parent]], numbers[keys[edge.child]]) for edge in spec.edges)
@@ -228,6 +234,7 @@ def _instances(task: TaskView, tasks: Sequence[TaskView]) -> Sequence[TaskView]:
 def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
     own = _instances(task, tasks)
     box.states.update([each.state._value_ for each in own])  # `value` is a property, which large runs would feel.
+    box.kept += len(kept_tasks(own))
     box.all_started &= "stopped" not in box.states or all_started(own)
     box.tasks += [each.name for each in own[: _MAX_NAMED - len(box.tasks)]]
 

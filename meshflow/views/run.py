@@ -96,11 +96,14 @@ class DagView(TaskTable, frozen=False):
     stopping: Stopping | None = None
     """Set when one of its tasks has failed, after which it starts no other."""
     keep_going: bool = False
+    builtins: tuple[int, ...] = ()
+    """The positions of the tasks that MeshFlow has added, such as groups and joins."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
         TaskTable.define(self, spec)
         self.queue, self.result = spec.queue, spec.result
+        self.builtins = tuple([place for place, shape in enumerate(self._shapes) if shape.is_builtin])
 
     @property
     def reason(self) -> str:
@@ -252,6 +255,12 @@ class RunView:
         dag = self.dags.get(line.dag) if line.attempt > 1 else None
         returned = () if dag is None else dag.returned.get(line.task, ())
         return replace(line, attempt=line.attempt - sum(each < line.attempt for each in returned)) if returned else line
+
+    def is_returned(self, start: JobEvent) -> bool:
+        """Whether this start of a task has turned out to be no attempt: the job was returned, or has only looked for a
+        kept result."""
+        returned = self.dags[start.dag].returned.get(start.name)
+        return returned is not None and int(start.uuid.rpartition("#")[2]) in returned
 
     def awaits_end(self, name: str) -> bool:
         """Whether this dag run has ended according to the workflow run's log, but not yet according to its own log."""

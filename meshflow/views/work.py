@@ -1,13 +1,17 @@
 """Which tasks of a run are work. Splits and MeshFlow's own tasks are not, and a kept task has done none."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
+from meshflow.core.run.counts import Counts
 from meshflow.protocol.graph import Tasks, TaskSpec
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
-from meshflow.views.run import RunView
+from meshflow.views.run import DagView, RunView, TaskView
 
 NOT_STARTED = (Cause.LEFT_OUT, Cause.UPSTREAM_FAILED, Cause.RUN_STOPPED, Cause.RUN_ABORTED)
+KEPT = (Cause.CACHED, Cause.REUSED)
+_DONE = (State.COMPLETED, State.SKIPPED)
 
 
 def without_repeated_error(outcome: Outcome) -> str:
@@ -33,19 +37,46 @@ class Work(NamedTuple):
 
 def work_of(view: RunView) -> Work:
     """That of a run so far."""
-    ran = kept = 0
+    tasks: list[TaskView] = []
     for dag in view.dags.values():
         for own, shape in zip(dag.tasks, Tasks.of(dag.spec.tasks).shapes if dag.spec else (), strict=False):
-            if shape.is_builtin:
-                continue
-            for task in [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]:
-                if task.state is State.COMPLETED and (
-                    task.is_reused or task.outcome.cause in (Cause.CACHED, Cause.REUSED)
-                ):
-                    kept += 1
-                elif task.attempt and not task.is_reused:
-                    ran += 1
+            if not shape.is_builtin:
+                tasks += [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]
+    attempted = [task for task in tasks if task.attempt and not task.is_reused]
+    ran, kept = len(attempted) - len(kept_tasks(attempted)), len(kept_tasks(tasks))
     return Work(ran, kept, view.state is State.COMPLETED and kept > 0 and not ran)
+
+
+def kept_tasks(tasks: Iterable[TaskView]) -> list[TaskView]:
+    """The tasks that have completed with the result of an earlier run."""
+    return [each for each in tasks if each.state is State.COMPLETED and (each.is_reused or each.outcome.cause in KEPT)]
+
+
+def builtin_tasks(dag: DagView) -> list[TaskView]:
+    """MeshFlow's own tasks in a dag run. A mapped task is replaced by its instances."""
+    return [dag.tasks[each] for place in dag.builtins for each in dag.tasks[place].instances or (place,)]
+
+
+def work_total(view: RunView) -> int:
+    """The `total` of `work_counts`, in a time that does not depend on the number of rows."""
+    total = 0
+    for dag in view.dags.values():
+        total += dag.counts.total
+        for place in dag.builtins:
+            total -= len(dag.tasks[place].instances or (place,))
+    return total
+
+
+def work_counts(view: RunView) -> Counts:
+    """How far the run has come, without MeshFlow's own tasks."""
+    builtin_done = sum([each.state in _DONE for dag in view.dags.values() for each in builtin_tasks(dag)])
+    return Counts(work_total(view), view.counts.done - builtin_done)
+
+
+def reused_work(view: RunView) -> int:
+    """The number of tasks that were done in the run that this run retries, without MeshFlow's own tasks."""
+    dags = view.dags.values() if view.reused else ()
+    return view.reused - sum([each.is_reused and each.state in _DONE for dag in dags for each in builtin_tasks(dag)])
 
 
 class Shapes:

@@ -53,6 +53,8 @@ from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
 from meshflow.views.timeline import Bar, Span, bars, lanes
+from meshflow.views.work import work_counts, work_of
+from meshflow.web.graph_layout import caption, layouts, shares, tooltip
 from meshflow.web.sources import sources
 from meshflow.web.views import CachedRun, ViewCache, outcome_parts
 
@@ -260,6 +262,7 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content = view_document(view, with_tasks=False)
         content["explanation"] = reason_document(with_notes(view, explain_run(cached.run, reports, view=view), reports))
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
+        content["work"] = _work(view)
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
@@ -268,6 +271,14 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
 
     with context.views.open(request.path_params["run"]) as cached:
         return cached.memoize("run", make)
+
+
+def _work(view: "RunView") -> Document:
+    counts, work = work_counts(view), work_of(view)
+    details = [str(work)] if work.kept else []
+    if builtin := view.task_count - counts.total:
+        details.append(f"without {builtin} built-in")
+    return {"total": counts.total, "done": counts.done, "ran": work.ran, "kept": work.kept, "text": "; ".join(details)}
 
 
 def _first_failure(view: "RunView") -> Document | None:
@@ -324,10 +335,23 @@ def _graphs(view: "RunView") -> Iterator[Document]:
                     "count": box.states.total(),
                     "tasks": box.tasks,
                     "is_critical": box.is_critical,
+                    "kept": box.kept,
+                    "caption": caption(box),
+                    "shares": shares(box),
+                    "tooltip": tooltip(box),
+                    "is_builtin": box.is_builtin,
                 }
                 for box in drawing.boxes
             ]
-            yield document("graph", dag.run, name=dag.name, state=dag.state.value, boxes=boxes, arrows=drawing.arrows)
+            yield document(
+                "graph",
+                dag.run,
+                name=dag.name,
+                state=dag.state.value,
+                boxes=boxes,
+                arrows=drawing.arrows,
+                layouts=layouts(drawing),
+            )
 
 
 def timeline(context: QueryContext, request: QueryRequest) -> Document:

@@ -82,6 +82,8 @@ class CachedRun:
             if all(task.attempt <= 1 and task.state.is_final for _, task in tasks):
                 return found | {(dag, task.name): _only_attempt(task) for dag, task in tasks}
         for event in self._all_events():
+            if event.word == "started" and (event.dag, event.name) in found and self.view.is_returned(event):
+                continue
             if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
                 own.append(
                     _attempt_event(

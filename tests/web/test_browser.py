@@ -495,3 +495,31 @@ def test_a_failed_row_is_in_view_and_nothing_is_shown_twice(page: Page, mesh: Re
     expect(fits.get_by_role("cell", name="0.333333", exact=True).first).to_be_in_viewport(ratio=0.99)
     expect(fits).to_contain_text("failed: fit[17]")
     assert (loads.inner_text().count("persist=True"), "error" in loads.inner_text()) == (1, False)
+
+
+EIGHT_STEPS = """
+from meshflow import ShellTask, Volume, workflow
+
+@workflow(volume=Volume("lab", FOLDER), cache=True)
+def eight(samples: str):
+    ShellTask("index", "touch index", outputs=["index"])()
+    rows = [{"sample": each} for each in samples]
+    for name in ("clean", "assemble", "depth", "bin", "check", "best", "table"):
+        step = ShellTask(name, f"touch {name}.$sample", outputs=[f"{name}.$sample"])
+        rows = step.map(rows if name == "clean" else rows.group("sample"))
+"""
+
+
+def test_graph_of_eight_steps_fits_the_window_and_marks_kept_steps(page: Page, mesh: RealMesh, tmp_path: Path) -> None:
+    (script := tmp_path / "eight.py").write_text(EIGHT_STEPS.replace("FOLDER", repr(str(tmp_path))))
+    for samples in ("a", "ab"):
+        run = mesh.submit(script, {"samples": samples})
+        assert finish(run) is State.COMPLETED, run.reason
+    page.goto(f"#/runs/{run.id}")
+    expect(page.locator(".box:not(.builtin)")).to_have_count(8)
+    for width in (1400, 1024):
+        page.set_viewport_size({"width": width, "height": 768})
+        expect(page.locator(".graph svg")).to_be_in_viewport(ratio=0.99)
+    expect(page.get_by_role("link", name="index: kept").locator(".back")).not_to_have_css("stroke-dasharray", "none")
+    expect(page.get_by_role("link", name="depth: 1 completed, 1 kept")).to_contain_text("1 ran, 1 kept")
+    expect(page.get_by_role("link", name="15/15 tasks")).to_be_visible()

@@ -262,7 +262,7 @@ const places = {
     const hold = run.paused_at ? "resume" : "pause";
     return [
       h("div", { class: "bar" }, h("h1", {}, run.name), h("span", { id: "state" }, stateOf(run)),
-        h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.counts.done}/${run.counts.total} tasks`), run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
+        h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.work.done}/${run.work.total} tasks`), run.work.text && ` (${run.work.text})`, run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
         kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
           h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
       h("div", { class: "split", "data-key": run.id },
@@ -409,34 +409,33 @@ const views = {
   },
 };
 
-const BOX = { width: 132, height: 44, right: 32, below: 14 };
+const MIN_SCALE = 0.8;  // Smaller text is hard to read.
+const LETTER_WIDTH = 6.8;
+
+// The width of the sheet with the graph, as `.split` in page.css sets it. That sheet may not exist yet.
+const graphRoom = () => innerWidth <= 900 ? main.clientWidth - 58 : Math.min((main.clientWidth - 64) * 1.7 / 2.7, main.clientWidth - 384) - 34;
+
+function drawBox(run, graph, chosen, box, [x, y, width, height]) {
+  const { caption, shares } = box, name = box.count > 1 && !box.is_builtin && box.name.replace(/[\W_\d]+$/, "") || box.name, word = box.kept === box.count ? "kept" : box.state;
+  const title = `${name}: ${box.tooltip}`;
+  const shortened = (text, room) => text.length * LETTER_WIDTH > room ? `${text.slice(0, Math.max(1, room / LETTER_WIDTH - 1))}…` : text;
+  const isOneLine = height < 44;
+  let left = 8;
+  const content = box.is_builtin ? s("text", { class: `count ${word}`, x: width / 2, y: height / 2 + 4, "text-anchor": "middle" }, shortened(word === "failed" ? `✖ ${name}` : name, width)) : [
+    s("text", { x: 8, y: 16 }, shortened(name, width - 16 - (isOneLine ? caption.length * LETTER_WIDTH : 0))),
+    s("text", { class: `count ${word}`, ...isOneLine ? { x: width - 8, y: 16, "text-anchor": "end" } : { x: 8, y: 31 } }, caption),
+    shares.map(([each, count]) => { const wide = (width - 16) * count / box.count; left += wide; return s("rect", { class: `s-${each}`, x: left - wide, y: height - 8, width: Math.max(wide, 2), height: 4 }); })];
+  const address = box.count === 1 ? ofTask(run, graph.name, box.tasks[0]) : here({ show: "tasks", q: `${graph.name}/${name}`, state: "", offset: "" });
+  return s("a", { class: box.is_builtin ? "box builtin" : "box", href: `#${address}`, transform: `translate(${x} ${y})`, "aria-current": chosen?.dag === graph.name && box.tasks.includes(chosen.task), "aria-label": title },
+    s("title", {}, title), s("rect", { class: `back ${word}`, width, height, rx: box.is_builtin ? 9 : 6 }), content);
+}
 
 function drawGraph(run, graph, chosen) {
-  const rows = [];
-  for (const box of graph.boxes) rows[box.layer] = Math.max(rows[box.layer] || 0, box.row + 1);
-  const most = Math.max(...rows.filter(Boolean), 1);
-  const x = box => 4 + box.layer * (BOX.width + BOX.right), y = box => 4 + (box.row + (most - rows[box.layer]) / 2) * (BOX.height + BOX.below);
-  const width = Math.max(...graph.boxes.map(x), 0) + BOX.width + 8, height = Math.max(...graph.boxes.map(y), 0) + BOX.height + 10;
-  const arrows = graph.arrows.map(([from, to]) => {
-    const a = graph.boxes[from], b = graph.boxes[to], x1 = x(a) + BOX.width, y1 = y(a) + BOX.height / 2, x2 = x(b), y2 = y(b) + BOX.height / 2;
-    // An arrow that skips layers passes below the boxes in its way.
-    const between = graph.boxes.find(box => box.layer > a.layer && box.layer < b.layer && Math.abs(y(box) - y(a)) < BOX.height / 2 + 4);
-    const lane = between ? y(between) + BOX.height + BOX.below / 2 : y1, bend = (left, from, to) => `C${left + BOX.right / 2} ${from} ${left + BOX.right / 2} ${to} ${left + BOX.right} ${to}`;
-    const d = `M${x1} ${y1}${b.layer > a.layer + 1 ? `${bend(x1, y1, lane)}H${x2 - BOX.right}` : ""}${bend(x2 - BOX.right, lane, y2)}`;
-    return s("path", { class: `arrow${a.is_critical && b.is_critical ? " decides" : ""}`, d });
-  });
-  const boxes = graph.boxes.map(box => {
-    let left = 0;
-    const parts = Object.entries(box.states).sort().map(([word, count]) => { const wide = (BOX.width - 16) * count / box.count, rect = s("rect", { class: `s-${word}`, x: 8 + left, y: BOX.height - 8, width: Math.max(wide, 2), height: 4 }); left += wide; return rect; });
-    const word = box.state, isOpen = ["running", "queued", "waiting"].includes(word), done = (box.states.completed || 0) + (box.states.skipped || 0);
-    const text = Object.entries(box.states).map(([each, count]) => box.count > 1 ? `${count} ${each}` : each).join(", ");
-    const name = box.count > 1 && box.name.replace(/[\W_\d]+$/, "") || box.name;
-    const address = box.count === 1 ? ofTask(run, graph.name, box.tasks[0]) : here({ show: "tasks", q: `${graph.name}/${name}`, state: "", offset: "" });
-    return s("a", { class: "box", href: `#${address}`, transform: `translate(${x(box)} ${y(box)})`, "aria-current": chosen?.dag === graph.name && box.tasks.includes(chosen.task), "aria-label": `${name}: ${text}` },
-      s("title", {}, `${name}: ${text}`), s("rect", { class: `back ${word}`, width: BOX.width, height: BOX.height, rx: 6 }), s("text", { x: 8, y: 16 }, name.length > 17 ? `${name.slice(0, 16)}…` : name),
-      s("text", { class: `count ${word}`, x: 8, y: 31 }, box.count === 1 ? word : box.states[word] === box.count ? `${box.count} ${word}` : isOpen ? `${done}/${box.count} done` : `${box.states[word]}/${box.count} ${word}`), parts);
-  });
-  return h("div", { class: "drawing" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: width < 1050 ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
+  const fitting = graph.layouts.find(each => each.width * MIN_SCALE <= graphRoom());
+  const placed = fitting ?? graph.layouts[0], { width, height } = placed;
+  const arrows = graph.arrows.map(([from, to], place) => s("path", { class: `arrow${graph.boxes[from].is_critical && graph.boxes[to].is_critical ? " decides" : ""}`, d: placed.arrows[place] }));
+  const boxes = graph.boxes.map((box, place) => drawBox(run, graph, chosen, box, placed.boxes[place]));
+  return h("div", { class: "drawing graph" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: fitting ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
 }
 
 const KINDS = 8;
@@ -728,6 +727,11 @@ const keys = () => confirmed("Keys", fields([["/", "search"], ["j  k", "next and
 document.getElementById("keys").onclick = keys;
 document.querySelector(".skip").onclick = event => { event.preventDefault(); main.focus(); };
 window.addEventListener("hashchange", refresh);
+let resizing;
+window.addEventListener("resize", () => {
+  clearTimeout(resizing);
+  if (main.querySelector(".graph")) resizing = setTimeout(() => { looking = look(); }, 100);
+});
 if (location.search.includes("token=")) history.replaceState(null, "", location.pathname + location.hash);  // A cookie has it now.
 refresh();
 if (kept) {
