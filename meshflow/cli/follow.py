@@ -14,6 +14,7 @@ from meshflow.cli.output import print_json
 from meshflow.cli.progress import Progress
 from meshflow.client.documents import event_document, line_document, run_document
 from meshflow.client.exit_codes import exit_code_for_state
+from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of
@@ -112,7 +113,8 @@ def show_accepted(
         click.echo(run.id)
     if follow or wait:
         try:
-            state = follow_run(run, output, timeout) if follow else run.wait(timeout)
+            on_end = partial(_list_outputs, run) if output == "text" else None
+            state = follow_run(run, output, timeout, on_end=on_end) if follow else run.wait(timeout)
         except KeyboardInterrupt:
             hint(f"the run continues      follow: meshflow logs -f {run.id}      end it: meshflow cancel {run.id}")
             raise
@@ -131,4 +133,13 @@ def _show_end(client: "Client", run: "RunHandle", output: str) -> None:
     if output == "json":
         print_json(run_document(run.record, client.mesh.node_name))
     else:
-        hint(f"{run.name} {run.state.value} ({work_of(run.view())})" + (f": {run.reason}" if run.reason else ""))
+        _list_outputs(run, view := run.view())
+        hint(f"{run.name} {run.state.value} ({work_of(view)})" + (f": {run.reason}" if run.reason else ""))
+
+
+def _list_outputs(run: "RunHandle", view: "RunView") -> None:
+    kinds = (kind for dag in view.dags.values() if dag.spec for kind in Tasks.of(dag.spec.tasks).kinds())
+    if (run.record.has_parts or any(kind.has_files for kind in kinds)) and not work_of(view).is_needless:
+        from meshflow.cli.run_result import list_files  # Other runs are spared its imports.
+
+        list_files(run, view)

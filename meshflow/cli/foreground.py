@@ -1,6 +1,7 @@
 """Runs work in the foreground, for `meshflow run` and `meshflow retry`."""
 
 import shlex
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,10 +23,30 @@ if TYPE_CHECKING:
 
 Check = Callable[["RunView"], None]
 
+_RECONNECT_S = 0.2
 
-def private_client(mesh: "PrivateMesh", config: "Config") -> Client:
-    """A client of the private node. Sends the notices of the settings, which that node does not have."""
-    client = Client(config, mesh=mesh.connect())
+
+def private_client(mesh: "PrivateMesh", config: "Config", timeout_s: float | None = None) -> Client:
+    """A client of the private node. Sends the notices of the settings, which that node does not have.
+
+    On an overloaded machine, the node may be silent for long. The client waits while the process of the node is alive,
+    and raises `WaitTimeout` only if the node is silent after `timeout_s`.
+    """
+    began_at, has_told = time.monotonic(), False
+
+    def on_silence() -> None:
+        nonlocal has_told
+        time.sleep(_RECONNECT_S)
+        mesh.check_alive()
+        if timeout_s is not None and time.monotonic() - began_at > timeout_s:
+            raise WaitTimeout(f"the run did not end within {timeout_s:g} s, and its node does not answer")
+        if not has_told:
+            hint("note: waiting for the node of this command, which does not answer; this machine may be overloaded")
+        has_told = True
+
+    connection = mesh.connect()
+    connection.on_silence = on_silence
+    client = Client(config, mesh=connection)
     notify = config.settings.notify
     if notify.command or notify.webhook or notify.email:
         length = notify.longer_than or None

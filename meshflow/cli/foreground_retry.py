@@ -70,7 +70,7 @@ def retry_here(
     with PrivateMesh(cwd=node.folder) as mesh:
         mesh.keep_history(config, path)
         mesh.start(config, [first])
-        with private_client(mesh, config) as client:
+        with private_client(mesh, config, timeout_s) as client:
             if mesh.not_kept:
                 raise NotRetryable(f"the run cannot be retried here: {mesh.not_kept}")
             if (planned := plan(client)) is None:

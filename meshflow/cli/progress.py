@@ -29,7 +29,15 @@ from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
 from meshflow.views.run import RunView, event_outcome
-from meshflow.views.work import NOT_STARTED, Shapes, without_repeated_error, work_of
+from meshflow.views.work import (
+    NOT_STARTED,
+    Shapes,
+    reused_work,
+    without_repeated_error,
+    work_counts,
+    work_of,
+    work_total,
+)
 
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer
@@ -96,6 +104,9 @@ class Progress:
         self._draw_at = started_at + _FIRST_DRAW_S
         self._done: set[tuple[str, str]] = set()
         """The tasks that are done up to the latest event, by the names of their dag runs and their own."""
+        self._total = 0
+        self._reused: dict[str, int] = {}
+        """`reused_work` at the first end in each dag run. The log of a dag run begins with its reused tasks."""
         self._shapes = Shapes(view)
         self._held: dict[tuple[str, str], tuple[JobEvent, float]] = {}
         """The starts that are held back, with their times."""
@@ -107,6 +118,7 @@ class Progress:
     def show_all(self, updates: Sequence[RunUpdate], now: float) -> None:
         """Print events and lines. Events that follow each other are written at once, because each write wakes the
         program that reads them."""
+        self._total = work_total(self._view)
         for cause, group in groupby(updates, _why_not_started):
             if cause:
                 self._show_unstarted([each for each in group if isinstance(each, JobEvent)], cause, now)
@@ -138,7 +150,7 @@ class Progress:
             if is_work and not (shape.has_files or shape.has_cache or self._shapes.is_partial(event.dag)):
                 self._release(key)
             return
-        count = self._count(event)
+        count = "" if shape.is_builtin else self._count(event)
         if event.word == "noted" and shape.is_builtin:
             return
         if event.word in ("succeeded", "skipped") and (not is_work or event_outcome(event).cause is Cause.CACHED):
@@ -158,6 +170,8 @@ class Progress:
         """Print the start of this task, if it is held back."""
         if key in self._held:
             event, at = self._held.pop(key)
+            if self._view.dags[event.dag].returned and self._view.is_returned(event):
+                return
             self._hold_s = _SILENCE_S
             self._add(f"{self._task(event)} {self._outcome(event)}", at)
 
@@ -174,6 +188,7 @@ class Progress:
         """Update the lines at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
         the current progress bars of tasks."""
         bar_lines = [f"{self._label(bar)} | {bar.text}" for bar in bars if bar.text.strip()]
+        self._held = {key: held for key, held in self._held.items() if not self._view.is_returned(held[0])}
         for key in [key for key, (_, at) in self._held.items() if now - at >= self._hold_s]:
             self._release(key)
             self._printed_at = now
@@ -198,7 +213,7 @@ class Progress:
             self._footer.show_bars([one_line(each) for each in bar_lines])
         else:
             head, reasons = self._state(now)
-            counts = self._view.counts
+            counts = work_counts(self._view)
             self._footer.show_run(one_line(head), counts.done, counts.total, [one_line(each) for each in reasons])
 
     def clear(self) -> None:
@@ -231,9 +246,8 @@ class Progress:
             echo(traceback, file=self._err)
         reason = f": {view.outcome.summary}" if view.reason else ""
         work = work_of(view)
-        counts, worked = view.counts, work.ran + work.kept
-        share = f", {worked} with work" if worked < counts.done else ""
-        counted = f"{counts.done}/{counts.total} tasks done{share} ({work})" if counts.total else "no tasks"
+        counts = work_counts(view)
+        counted = f"{counts.done}/{counts.total} tasks done ({work})" if view.task_count else "no tasks"
         if work.is_needless:
             counted = str(work)
         echo(
@@ -250,7 +264,7 @@ class Progress:
         """How far the run has come, and the reasons why it goes on or waits."""
         reason = None if self._problem else self._explain("")
         summary = summary_of(self._view, reason, self._history)
-        counts, left = summary.counts, time_left(summary.likely_end_at, time.time())
+        counts, left = work_counts(self._view), time_left(summary.likely_end_at, time.time())
         head = (
             f"{self._view.name or 'run'} {counts.done}/{counts.total} done  {seconds(now - self._started_at)}  {left}"
         )
@@ -263,8 +277,9 @@ class Progress:
             return ""
         if event.word in ("succeeded", "skipped") or (event.word == "stopped" and event.duration is not None):
             self._done.add((event.dag, event.name))
-        counts = self._view.counts
-        return f"  [{min(counts.done, self._view.reused + len(self._done))}/{counts.total}]"
+        if event.dag not in self._reused:
+            self._reused[event.dag] = reused_work(self._view)
+        return f"  [{min(self._total, self._reused[event.dag] + len(self._done))}/{self._total}]"
 
     def _label(self, line: Line) -> str:
         return line.task if len(self._view.dags) < 2 and not line.flow else line.place

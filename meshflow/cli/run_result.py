@@ -20,14 +20,12 @@ from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
-from meshflow.session.runs.return_values import final_results, output_for, size_bytes, user_data
+from meshflow.session.runs.return_values import final_files, final_results, output_for, size_bytes, user_data
 from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
 from meshflow.views.rows import for_people, rows_of
 from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL
-from meshflow.volumes.output_files import find_outputs
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
@@ -65,7 +63,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
     if path is not None and view.state is State.COMPLETED and not is_complete:
         hint(f"note: {path} was not written, because --only has left out tasks")
     if output == "text" and not (is_printed and work_of(view).is_needless):
-        _list_files(results, made)
+        list_files(run, view)
         if len(made) > 1:
             hint("for the rows with these files, add -O rows.csv")
     nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
@@ -103,12 +101,16 @@ def _is_empty(value: Any) -> bool:
     return isinstance(value, MultiTaskData) and not user_data(value)
 
 
-def _list_files(results: Mapping[str, Any], made: list[FileRef]) -> None:
-    steps = [each for each in results.values() if isinstance(each, MultiTaskData)]
-    found = [*made, *(file for each in steps for file in find_outputs(each, ALL)[0].values())]
-    files = dict.fromkeys(f"{file.volume.url.rstrip('/')}/{file.key}" for file in found)
-    for place in list(files)[:_MAX_NAMED_FILES]:
-        hint(f"made {place}")
+def list_files(run: "RunHandle", view: "RunView") -> None:
+    """Name the outputs of the last tasks: first the files that this run has made, then the kept files."""
+    try:
+        with redirect_output():  # Modules of users may print when they are imported.
+            files = final_files(run, view)
+    except MeshflowError as problem:
+        hint(f"warning: the outputs cannot be listed: {problem}")
+        return
+    for place in sorted(files, key=files.__getitem__)[:_MAX_NAMED_FILES]:
+        hint(f"{'kept' if files[place] else 'made'} {place}")
     if len(files) > _MAX_NAMED_FILES:
         hint(f"and {len(files) - _MAX_NAMED_FILES} more files")
 

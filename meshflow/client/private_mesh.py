@@ -207,6 +207,15 @@ class PrivateMesh:
         own.load_from_dict({"mesh": {"name": _NAME}})
         return open_mesh(own.settings, environ=self._environment())
 
+    def check_alive(self) -> None:
+        """Raises:
+        MeshflowError: the process of a node has ended. The text contains the end of its log.
+        """
+        for name, process in self._nodes.items():
+            if (code := process.poll()) is not None:
+                how = f"was killed by signal {-code}" if code < 0 else f"has ended with code {code}"
+                raise MeshflowError(f"the node of this command {how}: {self._end_of_log(name)}")
+
     def close(self) -> None:
         """End the nodes, and remove all their files."""
         self._kill_prestarted()
@@ -301,8 +310,11 @@ class PrivateMesh:
 
     def _start_error(self, name: str, *, is_running: bool) -> NodeDidNotStart:
         what = f"was not ready within {_READY_S:g} s" if is_running else "ended at once"
+        return NodeDidNotStart(f"node {name!r} {what}: {self._end_of_log(name)}")
+
+    def _end_of_log(self, name: str) -> str:
         lines = self._log_of(name).read_text(encoding="utf-8", errors="replace").splitlines()[-_LOG_LINES:]
-        return NodeDidNotStart(f"node {name!r} {what}: " + ("\n".join(lines) or "it said nothing"))
+        return "\n".join(lines) or "it said nothing"
 
     def _log_of(self, name: str) -> Path:
         return self._folder / f"{name}.log"

@@ -26,6 +26,7 @@ from meshflow.session.runs.logs import read_attempts
 from meshflow.session.runs.summary import Summaries
 from meshflow.system.node_paths import with_slashes
 from meshflow.tasks.calls_task import calls_of
+from meshflow.views.work import KEPT
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
@@ -46,8 +47,8 @@ class FileUse(NamedTuple):
     """What a run has done with a file."""
 
     action: str
-    """`outputs`, `read`; `given` if an argument names it; `folder` if the run has used a folder around it that has too
-    many files to note each."""
+    """`made`, `read`; `kept` if the run has kept the result of an earlier run that made it; `given` if an argument
+    names it; `folder` if the run has used a folder around it that has too many files to note each."""
     path: str
     """A path, or a key on a volume."""
     is_same: bool | None = None
@@ -189,7 +190,7 @@ class _FileQuery:
         is_inside = is_key and any(each.endswith(f"/{path}") for each in self._paths)
         return path in self._paths or is_inside or path_matches(self._pattern, path)
 
-    def use_in(self, dependency: Dependency) -> FileUse | None:
+    def use_in(self, dependency: Dependency, *, is_kept: bool = False) -> FileUse | None:
         kind, path, state = dependency.kind, path_of(dependency), dependency.state
         if kind is Kind.TREE and any(each.startswith(f"{path}/") for each in self._paths):
             return FileUse("folder", path)
@@ -198,7 +199,8 @@ class _FileQuery:
         is_same = brief_state(state) in self._states[kind] if kind in self._states else None
         if is_same is False and " " in state:  # Only its size and time are known, and a copy has another time.
             is_same = None if state.split()[0] == [*self._states[kind]][-1].split()[0] else False
-        return FileUse(_USES[kind], path, is_same) if is_same or self.matches_path(path) else None
+        action = "kept" if is_kept and _USES[kind] == "made" else _USES[kind]
+        return FileUse(action, path, is_same) if is_same or self.matches_path(path) else None
 
 
 def path_of(dependency: Dependency) -> str:
@@ -315,13 +317,16 @@ class RunSearch:
     def _with_file(self, records: Sequence[RunRecord], file: _FileQuery) -> Iterator[Match]:
         uses: dict[RunId, dict[FileUse | None, None]] = {record.run: {} for record in records}
         unobserved: set[RunId] = set()
-        for run, end in read_attempts(self._client, [dag.run for dag in self._dag_runs(uses)]):
+        for run, end in read_attempts(self._client, [dag.run for dag in self._dag_runs(uses)], marks_reused=True):
             if end.dependencies:
-                uses[workflow_of(run)].update(dict.fromkeys(map(file.use_in, decode(end.dependencies).dependencies)))
+                use_in = partial(file.use_in, is_kept=end.outcome.cause in KEPT)
+                uses[workflow_of(run)].update(dict.fromkeys(map(use_in, decode(end.dependencies).dependencies)))
             elif _STEP_FILES in end.value.inline:
                 unobserved.add(workflow_of(run))
         for record in records:
             found = [use for use in uses[record.run] if use is not None]
+            made = {use.path for use in found if use.action == "made"}  # A kept step may run later, for `temp` files.
+            found = [use for use in found if use.action != "kept" or use.path not in made]
             if not found and record.run in unobserved:  # Stores of format 1 and 2 have the outputs only in the results.
                 outputs = (each.file for each in self._client.run(record.run).files())
                 found = [use for each in outputs if (use := file.use_in(Dependency(Kind.SAVED, each.key, each.sha256)))]
@@ -330,7 +335,9 @@ class RunSearch:
                 FileUse("given", each) for each in values if isinstance(each, str) and file.matches_path(each)
             ]
             if found:
-                yield Match(record, tuple(sorted(found, key=lambda use: (use.action != "made", not use.is_same))))
+                yield Match(
+                    record, tuple(sorted(found, key=lambda use: (use.action not in ("made", "kept"), not use.is_same)))
+                )
 
 
 def _elements(value: object) -> Sequence[object]:

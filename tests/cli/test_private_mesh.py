@@ -6,13 +6,17 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from meshflow.cli.foreground import private_client
 from meshflow.client.private_mesh import NodeDidNotStart, NodePlan, PrivateMesh
 from meshflow.config.config import Config
+from meshflow.errors import MeshflowError
+from meshflow.protocol.requests import ListRuns
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import eventually
 
@@ -193,3 +197,55 @@ def test_node_startup_failure_is_reported_with_its_last_output(folder: Path) -> 
     with pytest.raises(NodeDidNotStart, match=r"(?s)node 'a' ended at once.*names no queue"), mesh:
         pass
     assert list(folder.iterdir()) == []
+
+
+GATED = """
+import os
+from meshflow import ShellTask, Volume, workflow
+
+HERE = os.getcwd()
+
+@workflow(volume=Volume("lab", HERE), cache=True)
+def gated(name: str = "a"):
+    wait = "echo waiting; until [ -e $$(echo $gate | tr : /) ]; do sleep 0.05; done; echo 1 > $name"
+    ShellTask("step", wait, outputs=["$name"])(gate=f"{HERE}/open".replace("/", ":"))
+"""
+
+
+@contextmanager
+def gated_run(awaited: str, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
+    """A `meshflow run` that has printed this text."""
+    Path("gated.py").write_text(GATED)
+    command = [sys.executable, "-m", "meshflow", "run", "gated.py", "--timeout", str(PATIENCE_S), *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        try:
+            assert any(awaited in line for line in process.stdout or ())
+            yield process
+        finally:
+            process.terminate()
+
+
+def test_second_run_of_the_same_work_waits_and_other_work_gets_a_note(folder: Path) -> None:
+    with (
+        gated_run("| waiting") as first,
+        gated_run("waiting to use its results") as same,
+        gated_run("may run twice", "name=b") as other,
+    ):
+        Path("open").touch()
+        assert "(1 ran, 0 kept)" in first.communicate()[0]
+        assert "nothing to do" in same.communicate()[0]
+        assert "(1 ran, 0 kept)" in other.communicate()[0]
+
+
+def test_client_waits_for_a_silent_private_node_but_not_for_a_dead_one(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with PrivateMesh(Config(), [NodePlan("a", ("task",), 1)]) as mesh, private_client(mesh, Config()) as client:
+        client.mesh.connect()
+        client.mesh._timeout_s = 0.3
+        monkeypatch.setattr("meshflow.cli.foreground.hint", lambda _: os.kill(mesh.pid("a"), signal.SIGCONT))
+        os.kill(mesh.pid("a"), signal.SIGSTOP)
+        assert client.ask(ListRuns()) == ()
+        os.kill(mesh.pid("a"), signal.SIGKILL)
+        with pytest.raises(MeshflowError, match="killed by signal 9"):
+            client.ask(ListRuns())

@@ -9,6 +9,8 @@ import pytest
 
 from meshflow.cli.progress import Progress
 from meshflow.core.reasons import Node, Reason, of_run
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Claimed, RunEnded, State, TaskEnded, TasksQueued, TaskStarted, ValuesLost
 from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
@@ -252,14 +254,26 @@ def test_step_that_works_is_shown_and_counted_beside_kept_one(watching: Watching
     assert last.endswith("2/2 tasks done (1 ran, 1 kept)")
 
 
-def test_last_line_says_how_many_of_the_tasks_had_work(watching: Watching) -> None:
+def test_builtin_tasks_are_not_counted(watching: Watching) -> None:
     first, second = DEFINITION.spec.tasks
     watching.view.dags["main_dag:1"].define(replace(DEFINITION.spec, tasks=(first._replace(is_builtin=True), second)))
     ends = TaskStarted(0, 1, 1, WORKER), END, TaskStarted(1, 1, 1, WORKER), replace(END, task=1)
     watching.happen(batch(DAG, 1, *ends), 0.2)
     watching.happen(batch(RUN, 1, RunEnded(State.COMPLETED, "")), 1.0)
     watching.progress.finish(1.0)
-    assert watching.err.getvalue().endswith("2/2 tasks done, 1 with work (1 ran, 0 kept)\n")
+    assert watching.err.getvalue().endswith("1/1 tasks done (1 ran, 0 kept)\n")
+    assert "[1/1]" in watching.err.getvalue()
+
+
+def test_step_that_waits_after_looking_for_its_receipt_has_not_started(watching: Watching) -> None:
+    redefine(watching, has_files=True)
+    declined = with_outcome(TaskEnded(0, 1, State.QUEUED, retry=True), Outcome(Cause.DECLINED))
+    watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), declined), 0.2)
+    watching.progress.tick(11.0)
+    assert "started on" not in watching.err.getvalue()
+    watching.happen(batch(DAG, 2, TaskStarted(0, 2, 1, WORKER)), 12.0)
+    watching.progress.tick(23.0)
+    assert watching.err.getvalue().count("started on") == 1
 
 
 def test_builtin_task_is_shown_only_if_it_fails(watching: Watching) -> None:

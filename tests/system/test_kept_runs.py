@@ -105,3 +105,30 @@ def fits():
     assert "was not written" in said
     assert "fit[1] sample=b started" not in said
     assert said.endswith("(1 ran, 0 kept)\n")
+
+
+def test_kept_files_are_not_called_made(calm: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "raw").mkdir()
+    (tmp_path / "raw/a.txt").write_text(str(tmp_path))
+    (tmp_path / "listed.py").write_text(PIPE.replace("FOLDER", repr(str(tmp_path))))
+
+    def listed(*words: str) -> list[tuple[str, str]]:
+        return re.findall(r"^(made|kept) .*/out/(\w)", calm.cli(*words, cwd=tmp_path).stderr, re.M)
+
+    assert listed("submit", "listed.py", "--wait") == [("made", "a")]
+    assert listed("retry", "listed", "--wait", "measures=true") == [("kept", "a")]
+    (tmp_path / "raw/b.txt").write_text("2")
+    assert listed("submit", "listed.py", "--follow") == [("made", "b"), ("kept", "a")]
+    uses = calm.cli("runs", "listed", "--file", str(tmp_path / "out/a.txt")).stdout
+    assert re.findall(r"(\w+) +the same +out/a", uses) == ["kept", "kept", "made"]
+
+
+def test_submit_names_an_open_run_of_the_same_folder(calm: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "twice.py").write_text(PIPE.replace("FOLDER", repr(str(tmp_path))))
+    first, second, elsewhere = (
+        calm.cli("submit", str(tmp_path / "twice.py"), "--queue", "unserved", cwd=folder)
+        for folder in (tmp_path, tmp_path, calm.work)
+    )
+    calm.cli("cancel", "twice")
+    assert f"note: run {first.stdout.strip()} of this workflow" in second.stderr
+    assert "note: run" not in first.stderr + elsewhere.stderr

@@ -22,7 +22,7 @@ from meshflow.cli.arguments import (
 )
 from meshflow.cli.base import command, has_connect_option, hint, load_config, mesh_options, open_client
 from meshflow.cli.plan import part_options, plan_options, show_plan
-from meshflow.cli.submission import load_submission
+from meshflow.cli.submission import has_receipts, load_submission
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.history import NODE_NAME
 
@@ -90,25 +90,34 @@ def run(
     if dry_run or adopt:
         show_plan(load(load_config()), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
-    with ExitStack() as opened:
+    with ExitStack() as opened, ExitStack() as locks:
         if is_remote:
             config = load_config()
             submission, is_kept = load(config), True
             client = opened.enter_context(open_client(config))
         else:
             client, submission, is_kept = _start_node(
-                opened, workflow, load, queue, slots, resources, temporary, output_file
+                opened, workflow, load, queue, slots, resources, temporary, output_file, timeout
             )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
 
         check = None if is_remote else needs_check(client, submission, part)
+        if not is_remote and has_receipts(submission):
+            from meshflow.cli.other_runs import after_identical_runs
+
+            locks.enter_context(after_identical_runs(client.config.settings.mesh.name, submission, part, timeout))
         started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
+        if is_remote and has_receipts(submission):
+            from meshflow.cli.other_runs import note_other_run
+
+            note_other_run(started)
         if is_remote:
             state = follow_on_mesh(started, output, output_file, timeout, client.config.settings.mesh.connect)
         else:
             state = follow_here(started, output, output_file, timeout, check, is_kept=is_kept)
+        locks.close()  # A debugger must not keep other runs waiting.
         if debug and state is State.FAILED:
             from meshflow.cli.commands.debug import debug_here
 
@@ -134,6 +143,7 @@ def _start_node(
     resources: dict[str, object],
     is_temporary: bool,
     output_file: Path | None,
+    timeout_s: float | None,
 ) -> "tuple[Client, Submission, bool]":
     """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow, and
     whether its run will be kept. `opened` ends the client and the node."""
@@ -156,7 +166,7 @@ def _start_node(
         rarely_collected.settle()
     from meshflow.cli.foreground import private_client
 
-    client = opened.enter_context(private_client(mesh, config))
+    client = opened.enter_context(private_client(mesh, config, timeout_s))
     if mesh.not_kept:
         hint(f"note: this run is temporary, and neither the run nor its cache is kept: {mesh.not_kept}")
     return client, submission, not is_temporary and not mesh.not_kept

@@ -34,7 +34,7 @@ from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.forecast import time_left
 from meshflow.views.nodes import call_counts
 from meshflow.views.run import DagView, RunView, TaskView
-from meshflow.views.work import without_repeated_error
+from meshflow.views.work import without_repeated_error, work_counts
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -184,10 +184,12 @@ def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str)
         echo(traceback)
     if view.started_at is not None:
         took = seconds(max(0.0, (view.ended_at or now) - view.started_at))
+        counts = work_counts(view)
+        builtin = view.task_count - counts.total
         parts = [
             f"started {local_time(view.started_at, time_format)}",
             f"took {took}" if view.state.is_final else f"{took} so far",
-            f"{summary.counts.done}/{summary.counts.total} tasks done",
+            f"{counts.done}/{counts.total} tasks done" + (f" (without {builtin} built-in)" if builtin else ""),
             time_left(summary.likely_end_at, now),
         ]
         echo(", ".join(filter(None, parts)))

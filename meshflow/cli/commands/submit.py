@@ -16,7 +16,7 @@ from meshflow.cli.arguments import (
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import part_options, plan_options, show_plan
-from meshflow.cli.submission import load_submission
+from meshflow.cli.submission import has_receipts, load_submission
 
 
 @command("submit")
@@ -103,6 +103,10 @@ def submit(
         summary = _summary(run.name, at, is_repeated=is_repeated)
         if is_repeated and (follow or wait):
             hint(summary)
+        if at is None and not is_repeated and has_receipts(submission):
+            from meshflow.cli.other_runs import note_other_run
+
+            note_other_run(run)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
 
 

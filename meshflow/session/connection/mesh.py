@@ -132,6 +132,9 @@ class Mesh:
         self.generation = 0
         """The number of nodes that this client has connected to so far. When it changes, watches must be requested
         again."""
+        self.on_silence: Callable[[], None] | None = None
+        """For a client that knows by other means whether its node is alive. Called in place of raising `NoMesh`; unless
+        the function raises, the client tries again."""
         self._dial = dial
         self._tunnel, self._is_original = tunnel, True
         self._addresses, self._advice = addresses, advice
@@ -233,7 +236,7 @@ class Mesh:
             tunnel=self._tunnel,
             advice=self._advice,
         )
-        mesh._is_original = False
+        mesh._is_original, mesh.on_silence = False, self.on_silence
         mesh._members |= self._members
         mesh._names |= self._names
         return mesh
@@ -297,14 +300,17 @@ class Mesh:
             NoMesh: no node answers.
             StoreUnavailable: nodes answer, and say that their store does not.
         """
-        self.check_versions()
-        self._store_deadline, self._has_node = self.now() + _STORE_S, False
-        try:
-            return through_election(lambda: self._perform_once(requests), self.now, self.sleep)
-        except StoreUnavailable as problem:
-            if not self._has_node:
-                raise NoMesh(f"no node of the mesh answers any more: {problem}", self._advice()) from problem
-            raise
+        while True:
+            self.check_versions()
+            self._store_deadline, self._has_node = self.now() + _STORE_S, False
+            try:
+                return through_election(lambda: self._perform_once(requests), self.now, self.sleep)
+            except StoreUnavailable as problem:
+                if self._has_node:
+                    raise
+                if self.on_silence is None:
+                    raise NoMesh(f"no node of the mesh answers any more: {problem}", self._advice()) from problem
+            self.on_silence()
 
     def _perform_once(self, requests: Sequence[Request]) -> list[Answer]:
         try:
@@ -434,9 +440,14 @@ class Mesh:
 
     def _current(self) -> Link:
         """The link to the current node; if there is none, to the first node that answers."""
-        if self._link is None:
-            self._address, self._link = self._find()
-            self.generation += 1
+        while self._link is None:
+            try:
+                self._address, self._link = self._find()
+                self.generation += 1
+            except NoMesh:
+                if self.on_silence is None:
+                    raise
+                self.on_silence()
         return self._link
 
     def _use(self, address: Destination) -> Link:

@@ -5,8 +5,10 @@ from typing import TYPE_CHECKING
 
 from meshflow.core.run.task_table import AttemptRow, attempt_rows, detailed_rows
 from meshflow.ids import RunId
-from meshflow.protocol.records import RunEnded
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import Claimed, RunEnded
 from meshflow.protocol.requests import ReadLog
+from meshflow.protocol.structs import replace
 from meshflow.views.output import Line
 
 if TYPE_CHECKING:
@@ -24,16 +26,19 @@ def read_attempts(
     *,
     with_values: bool = True,
     with_packs: bool = False,
+    marks_reused: bool = False,
     is_enough: Callable[[RunId], bool] = lambda _: False,
 ) -> Iterator[tuple[RunId, AttemptRow]]:
     """The ended attempts in these dag runs. Those of one dag run are in their order. `with_values` is that of
     `ReadLog`. Without `with_packs`, these are only the `detailed_rows`. A log is read no further once
-    `is_enough` says so.
+    `is_enough` says so. With `marks_reused`, the attempts that a retry has copied have the cause `REUSED`.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
     unread = [(run, 0) for run in dag_runs]
+    unclaimed = {run for run, _ in unread} if marks_reused else set()
+    read_rows = attempt_rows if with_packs else detailed_rows
     while unread:
         batch_of_runs, unread[-_BATCH_COUNT:] = unread[-_BATCH_COUNT:], []
         answers = client.mesh.perform(
@@ -42,8 +47,13 @@ def read_attempts(
         for (run, _), batches in zip(batch_of_runs, answers, strict=True):
             assert isinstance(batches, tuple)
             entries = [entry for batch in batches for entry in batch.entries]
-            rows = attempt_rows(entries) if with_packs else detailed_rows(entries)
-            yield from ((run, row) for row in rows)
+            copied = 0
+            if run in unclaimed:  # A retry copies its entries before the first claim.
+                copied = next((at for at, entry in enumerate(entries) if isinstance(entry, Claimed)), len(entries))
+                yield from ((run, replace(row, outcome=Outcome(Cause.REUSED))) for row in read_rows(entries[:copied]))
+                if copied < len(entries):
+                    unclaimed.remove(run)
+            yield from ((run, row) for row in read_rows(entries[copied:]))
             if batches and not (entries and isinstance(entries[-1], RunEnded)) and not is_enough(run):
                 unread.append((run, batches[-1].seq + 1))
 

@@ -23,9 +23,10 @@ from meshflow.session.runs.rows import ROW_FORMATS
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
+from meshflow.views.work import kept_tasks
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.output_files import find_outputs, outputs_of, without_files
+from meshflow.volumes.output_files import entries_of, find_outputs, outputs_of, without_files
 
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
@@ -184,6 +185,44 @@ def final_results(
         for name, value in read(run, view, dag, [] if missing is None else missing):
             found[name if len(view.dags) == 1 else f"{dag.name}/{name}"] = value
     return found
+
+
+@rarely_collected
+def final_files(run: RunHandle, view: "RunView") -> dict[str, bool]:
+    """The paths or URLs of the outputs of a run's last tasks, each with whether an earlier run has made the file. A
+    task in the schema of a `Dag` also stands for the steps before it.
+
+    Raises:
+        MeshflowError: a result cannot be unpickled here.
+    """
+    found: dict[str, bool] = {}
+    for dag in view.dags.values():
+        if run.record.has_parts:
+            for task in _final_tasks(dag):
+                if (flow := _flow(run, dag, task)) is not None:
+                    found |= {file: kept or task.is_reused for file, kept in final_files(flow, flow.view()).items()}
+        elif dag.spec is not None and any(kind.has_files for kind in Tasks.of(dag.spec.tasks).kinds()):
+            found.update(_final_files_of(run, view, dag))
+    return found
+
+
+def _final_files_of(run: RunHandle, view: "RunView", dag: "DagView") -> Iterator[tuple[str, bool]]:
+    assert dag.spec is not None
+    steps = {task.name for task in dag.spec.tasks if task.has_files}
+    kept, loader = {task.name for task in kept_tasks(dag.tasks)}, _Loader()
+    last = _final_tasks(dag)
+    # The large result of a task without files is not worth a download.
+    for fetch, tasks in (
+        (run.session.mesh.fetch, [task for task in last if task.name in steps]),
+        (lambda *_: None, [task for task in last if task.name not in steps]),
+    ):
+        names = [each.name for task in tasks for each in _instances(dag, task) if each.state is State.COMPLETED]
+        pickles = available_results(run.session.ask, view, dag.name, {*names}, fetch=fetch) if names else {}
+        for name in names:
+            if (data := loader.load(pickles.pop(name, b""))) is not None:
+                makers = {file.key: task for (_, task, _), files in sorted(entries_of(data).items()) for file in files}
+                files = find_outputs(data, ALL)[0].values() if value_of(data) is data else outputs_of(data, name)
+                yield from ((f"{file.volume.url.rstrip('/')}/{file.key}", makers[file.key] in kept) for file in files)
 
 
 def _task_results(
