@@ -263,7 +263,9 @@ def test_every_link_leads_to_a_file_and_a_heading() -> None:
 
 
 def test_the_tests_that_pages_name_exist() -> None:
-    named = re.findall(r"`(?:tests/)?((?:\w+/)*test_\w+\.py)`", document("docs/failures.md") + document("SECURITY.md"))
+    named = re.findall(
+        r"`(?:tests/)?((?:\w+/)*test_\w+\.py)`", document("docs/internals/failure-tests.md") + document("SECURITY.md")
+    )
     assert named
     require([name for name in named if not (ROOT / "tests" / name).is_file()], "tests/")
 
