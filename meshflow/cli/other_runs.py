@@ -18,7 +18,6 @@ from meshflow.protocol import wire
 from meshflow.protocol.graph import Tasks, WorkflowSpec
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob, ListRuns
-from meshflow.session.history.locks import lock_folder
 from meshflow.sources.script import current_folder
 from meshflow.system.platforms import fcntl
 from meshflow.views.references import WaitTimeout
@@ -42,6 +41,11 @@ def after_identical_runs(mesh: str, submission: "Submission", part: "Part", time
     Raises:
         WaitTimeout: the other command has not ended in time.
     """
+    if not _has_receipts(submission):
+        yield
+        return
+    from meshflow.session.history.locks import lock_folder  # `submit` does not need it.
+
     script = current_folder(), submission.source
     tasks = [shape.fingerprint for dag in submission.dags.values() for shape in Tasks.of(dag.spec.tasks).shapes]
     work = _offset(script, tasks, sorted(submission.arguments.items()), part)
@@ -55,6 +59,11 @@ def after_identical_runs(mesh: str, submission: "Submission", part: "Part", time
                 hint(f"note: another `meshflow run` of this workflow works in this folder; {_CONSEQUENCE}")
             fcntl.lockf(file, fcntl.LOCK_SH, 1, _offset(script))
         yield
+
+
+def _has_receipts(submission: "Submission") -> bool:
+    kinds = (kind for dag in submission.dags.values() for kind in Tasks.of(dag.spec.tasks).kinds())
+    return any(kind.has_files and kind.has_cache for kind in kinds)
 
 
 def _offset(*key: object) -> int:
@@ -77,8 +86,10 @@ def _await_lock(file: IO[bytes], offset: int, timeout_s: float | None) -> None:
         time.sleep(_POLL_S)
 
 
-def note_other_run(run: "RunHandle") -> None:
+def note_other_run(run: "RunHandle", submission: "Submission") -> None:
     """Print a note if the mesh is running the same workflow for this folder already."""
+    if not _has_receipts(submission):
+        return
     with suppress(MeshflowError):  # The run was accepted, so its id must still be printed.
         ask = run.session.ask
         records = ask(ListRuns(is_open=True, workflows_only=True, workflow=run.record.workflow, limit=_MAX_RUNS))

@@ -58,11 +58,3 @@ def _warn_of_mistakes(workflow: "Workflow") -> None:
             close = difflib.get_close_matches(name, declared, 1)
             suggestion = f"; did you mean {close[0]!r}?" if close else ""
             hint(f"note: workflow {workflow.name!r} declares no parameter {name!r}{suggestion}")
-
-
-def has_receipts(submission: "Submission") -> bool:
-    """Whether the workflow has cached steps with files, whose results other runs can use."""
-    from meshflow.protocol.graph import Tasks
-
-    kinds = (kind for dag in submission.dags.values() for kind in Tasks.of(dag.spec.tasks).kinds())
-    return any(kind.has_files and kind.has_cache for kind in kinds)

@@ -431,8 +431,10 @@ def test_objects_of_packages_are_split_only_in_their_environment(project: RealMe
         "import os", "import os\nfrom packaging.version import Version"
     )
     project.write("flow.py", source)
-    said = project.cli("submit", "flow.py", "label=a", "--wait").stderr
-    assert "task 'show' failed" in said  # Only the node's own Python has that package.
+    assert project.cli("submit", "flow.py", "label=a", "--wait").returncode == 0
+    shutil.rmtree(builds := project.folder / "cache/meshflow/environments")
+    assert "nothing to do" in project.cli("submit", "flow.py", "label=a", "--wait").stderr
+    assert builds.exists()
 
 
 def test_program_of_an_environment_uses_no_relative_paths(project: RealMesh) -> None:

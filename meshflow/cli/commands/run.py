@@ -22,7 +22,7 @@ from meshflow.cli.arguments import (
 )
 from meshflow.cli.base import command, has_connect_option, hint, load_config, mesh_options, open_client
 from meshflow.cli.plan import part_options, plan_options, show_plan
-from meshflow.cli.submission import has_receipts, load_submission
+from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.history import NODE_NAME
 
@@ -100,20 +100,16 @@ def run(
                 opened, workflow, load, queue, slots, resources, temporary, output_file, timeout
             )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
+        from meshflow.cli.other_runs import after_identical_runs, note_other_run
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
 
         check = None if is_remote else needs_check(client, submission, part)
-        if not is_remote and has_receipts(submission):
-            from meshflow.cli.other_runs import after_identical_runs
-
+        if not is_remote:
             locks.enter_context(after_identical_runs(client.config.settings.mesh.name, submission, part, timeout))
         started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
-        if is_remote and has_receipts(submission):
-            from meshflow.cli.other_runs import note_other_run
-
-            note_other_run(started)
         if is_remote:
+            note_other_run(started, submission)
             state = follow_on_mesh(started, output, output_file, timeout, client.config.settings.mesh.connect)
         else:
             state = follow_here(started, output, output_file, timeout, check, is_kept=is_kept)

@@ -16,7 +16,7 @@ from meshflow.cli.arguments import (
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import part_options, plan_options, show_plan
-from meshflow.cli.submission import has_receipts, load_submission
+from meshflow.cli.submission import load_submission
 
 
 @command("submit")
@@ -73,6 +73,7 @@ def submit(
     With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
     `meshflow cancel` cancels it.
     """
+    from meshflow.cli.other_runs import note_other_run
     from meshflow.session.runs.part import Part
 
     config, part = load_config(), Part.of(**asked)
@@ -103,10 +104,8 @@ def submit(
         summary = _summary(run.name, at, is_repeated=is_repeated)
         if is_repeated and (follow or wait):
             hint(summary)
-        if at is None and not is_repeated and has_receipts(submission):
-            from meshflow.cli.other_runs import note_other_run
-
-            note_other_run(run)
+        if at is None and not is_repeated:
+            note_other_run(run, submission)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
 
 
