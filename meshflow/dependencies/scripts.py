@@ -36,6 +36,7 @@ _HIDDEN_IMPORT = re.compile(
     r"pickle|joblib|torch|sys\.path.*(?:environ|getenv|argv|args|home|[(, ]\w+\)$)", re.MULTILINE
 )
 """Such code may import modules that it does not name, or from a folder that only the run knows."""
+_PARTS = re.compile(r"""["'][\w./-]+["'](?:\s*[,/]\s*["'][\w./-]+["'])+""")
 _MAGIC = re.compile(r"^([ \t]*)[%!]+(.*)", re.MULTILINE)
 
 
@@ -60,6 +61,11 @@ def missing_script_hint(error: str, folder: str) -> str:
     if not missing:
         return ""
     return f"the working folder lacks {', '.join(missing[:3])}; if the step needs such a script, declare it in inputs="
+
+
+def _joined_paths(text: str) -> list[str]:
+    """The paths that are written in parts, as in `file.path("R", "util.R")` and `top / "src" / "lib"`."""
+    return ["/".join(re.findall(r"[\w.-]+", parts)) for parts in _PARTS.findall(text)]
 
 
 @dataclass(slots=True)
@@ -130,7 +136,20 @@ class ScriptReader(_Reader):
         return text
 
     def _add_words(self, text: str, *, is_shell: bool = False) -> None:
-        super()._add_words(_COMMENT.sub("", text), is_shell=is_shell)
+        super()._add_words(text := _COMMENT.sub("", text), is_shell=is_shell)
+        self._add_scripts(*[path for path in _joined_paths(text) if path.endswith(SUFFIXES)])
+
+    def add_shell(self, text: str) -> None:
+        """Of the languages that only this reader takes for code, only the words are known."""
+        if self._script.endswith(SUFFIXES[len(SCRIPTS) :]):
+            self._add_words(text)
+        else:
+            super().add_shell(text)
+
+    def _add_program(self, word: str) -> None:
+        super()._add_program(word)
+        if "/" not in word:  # The step may have a folder of the project in its own PATH.
+            self._add_scripts(*[f"{each}/{word}" for each in self._environment.get("PATH", "").split(":") if each])
 
     def _add_path(self, word: str) -> None:
         super()._add_path(word)
@@ -159,9 +178,11 @@ class ScriptReader(_Reader):
         self._roots.update((path, None) for word in words for path in self.found.folders_of(word))
 
     def _add_source(self, source: python.Outline, folder: str) -> None:
+        joined = _joined_paths(source.text)
+        self._add_scripts(*[path for path in joined if path.endswith(SUFFIXES)])
         if "sys.path" in source.text:
-            names = [text.strip("/") for text in source.texts]
-            words = [".", "..", *source.texts, *names, *(f"../{name}" for name in names)]
+            names = [text.strip("/") for text in (*source.texts, *joined)]
+            words = [*source.texts, *(above + name for above in ("", "../", "../../") for name in (".", *names))]
             self._roots.update(
                 (path, None) for word in words for path in self.found.folders_of(word) if os.path.isdir(path)
             )

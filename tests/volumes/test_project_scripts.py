@@ -21,7 +21,7 @@ from tests.patience import PATIENCE_S
 HEAD = """
 import subprocess
 from pathlib import Path
-from meshflow import ContainerTask, NotebookTask, ShellTask, Volume, find_files, read_rows, task, workflow
+from meshflow import NotebookTask, ShellTask, Volume, find_files, read_rows, task, workflow
 
 HERE = Path(__file__).parent
 DATA = Volume("data", HERE.parent / "data")
@@ -51,6 +51,7 @@ FILES = {
     "scripts/program": 'BEGIN { print "first" }',
     "scripts/plot.R": '# started by flow.py\nsource("scripts/theme.R")\nread.csv("raw/a.csv")',
     "scripts/theme.R": "",
+    "report.Rmd": "It's a report.\n```{r}\nsource(file.path('scripts', 'theme.R'))\n```",
     "scripts/tally.pl": 'use lib "lib";\nuse Tally;',
     "lib/Tally.pm": "1;",
     "notebooks/fit.ipynb": json.dumps(NOTEBOOK),
@@ -70,6 +71,7 @@ COMMANDS = {
     "far": "'$python scripts/far.py'",
     "nested": "'sh scripts/outer.sh'",
     "program": "'./scripts/tool'",
+    "path": "'tool', env={'PATH': f'{HERE}/scripts:/usr/bin:/bin'}",
     "awk": "'awk -f scripts/program'",
 }
 
@@ -118,6 +120,7 @@ def ran(run: Any) -> set[str]:
     ("command", "sent"),
     [
         ("Rscript --vanilla scripts/plot.R raw/a.csv", {"plot.R", "theme.R"}),
+        ("Rscript -e 'rmarkdown::render(\"report.Rmd\")'", {"report.Rmd", "theme.R"}),
         ("perl scripts/tally.pl < raw/a.csv", {"tally.pl", "Tally.pm"}),
         ("papermill notebooks/fit.ipynb out", {"fit.ipynb", "style.py"}),
         ("env/bin/installed raw/a.csv; grep perl scripts/program", set()),
