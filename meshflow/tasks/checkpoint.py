@@ -141,4 +141,5 @@ class CheckpointRows(TableTask):
         }
         # No instance gets the result of the search, so a placeholder fails if it should ever start.
         cells = [(Sources(([self._search_name if PLACEHOLDER in row else row],), ()),) for row in found.rows]
-        return self._split_with(cells, Foresight(found.rows, found.is_sure), links)
+        split = self._split_with(cells, Foresight(found.rows, found.is_sure), links)
+        return split._replace(results=[row for row in found.rows if PLACEHOLDER not in row])

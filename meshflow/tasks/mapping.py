@@ -46,6 +46,8 @@ class Split(NamedTuple):
     foresight: Foresight | None = None
     links: Links | None = None
     """None: its instances follow those with their own numbers."""
+    results: Sequence[object] = ()
+    """What the first instances would return, if they need no jobs for it."""
 
 
 class Mappable(WiredTask):

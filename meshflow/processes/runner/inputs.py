@@ -1,19 +1,29 @@
 """In a task process: the data that a task gets, and the rows into which a mapped task splits it."""
 
+import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
 from meshflow.errors import PickleFailed
 from meshflow.models.job_needs import RowNeeds
-from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result
+from meshflow.models.task_data import (
+    RETURNED,
+    MultiTaskData,
+    TaskData,
+    append_instance_result,
+    compose,
+    empty_map_result,
+)
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
+from meshflow.pickling.buffers import LARGE_BYTES
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.graph import AFTER_FILES_SLOT
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, TaskEnded, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.foresight import FORESIGHT_KEY, INSTANCES_KEY, RowsUnknown
@@ -85,7 +95,20 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
         State.COMPLETED, Outcome(Cause.NONE, f"{len(rows)} rows"), dump_inline(result), None, rows, rows_file=file
     )
     labels, inputs = "\n".join(labels_of(split.columns)), pack_inputs(split.columns)
+    if split.results:
+        ended = replace(ended, kept=tuple(_ends_with(split.results)))
     return replace(ended, labels=labels, inputs=inputs, needs=lines, links=split.links), split
+
+
+def _ends_with(results: Sequence[object]) -> Iterator[TaskEnded]:
+    """The ends of instances with these results, each with the number of its row. Large results are left to jobs."""
+    now, remaining_bytes = time.time(), _STORED_BYTES
+    for number, result in enumerate(results):
+        value = dump_inline(MultiTaskData(dataset=TaskData({RETURNED: (result,)})))
+        remaining_bytes -= len(value)
+        if remaining_bytes < 0 or len(value) > LARGE_BYTES:
+            return
+        yield TaskEnded(number, 1, State.COMPLETED, Value(value, size_bytes=len(value)), started_at=now, ended_at=now)
 
 
 def _dump(
