@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.code_task import FunctionTask
     from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
-    from meshflow.tasks.output_marks import optional, temp
+    from meshflow.tasks.output_marks import directory, optional, temp
     from meshflow.tasks.sheet_reader import read_rows
     from meshflow.tasks.shell_task import ShellTask
     from meshflow.views.output import Line
@@ -99,6 +99,7 @@ __all__ = [
     "__version__",
     "adopt",
     "default_config",
+    "directory",
     "dry_run",
     "find_files",
     "local",
@@ -148,7 +149,7 @@ _NAMES = {
     "session.runs.results": "RunFailed",
     "tasks.code_task": "FunctionTask",
     "tasks.function_task": "TaskFunction task",
-    "tasks.output_marks": "optional temp",
+    "tasks.output_marks": "directory optional temp",
     "tasks.sheet_reader": "read_rows",
     "tasks.shell_task": "ShellTask",
     "views.output": "Line",

@@ -371,8 +371,11 @@ class Client(Session):
 
     def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
         from meshflow.client.planner import completed_part
+        from meshflow.session.connection.folder_access import folder_access
+        from meshflow.volumes.run_folders import using
 
-        return completed_part(submission, part)
+        with using(submission.spec.folders, folder_access(self.mesh)):
+            return completed_part(submission, part)
 
     def retry(
         self, run: str | RunHandle, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]

@@ -16,13 +16,14 @@ from meshflow.packing.rows import Element
 from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.requests import RemoveRun
 from meshflow.session.connection.inspection import ask_hosts, is_open
 from meshflow.tasks.calls_task import calls_dag
 from meshflow.tasks.mapping import row_identity
 from meshflow.views.references import WaitTimeout
 from meshflow.volumes.output_files import entries_of
-from meshflow.volumes.recorded_files import differences_on_host
+from meshflow.volumes.recorded_files import differences_on_host, path_of
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -48,9 +49,12 @@ class Inspector:
         code: CodeVersion | None,
         subrun_stale_reason: Callable[[str], str],
         import_context: Callable[[], AbstractContextManager[object]] = nullcontext,
+        folders: Sequence[BoundFolder] = (),
     ) -> None:
         """`code` None: the files of the snapshot do not count. `subrun_stale_reason` tells why a run that a task has
-        started does not hold; empty: it holds. Within `import_context`, the modules of the code can be imported."""
+        started does not hold; empty: it holds. Within `import_context`, the modules of the code can be imported. The
+        files in the `folders` are looked at by their servers."""
+        self._folders = folders
         self._client, self._code, self._subrun_stale_reason, self._import_context = (
             client,
             code,
@@ -65,8 +69,9 @@ class Inspector:
         remote: list[tuple[str, Dependency]] = []
         for record in records:
             for each in record.dependencies:
-                if _is_for_nodes(each, is_remote=record.host != host):
-                    remote.append((record.host, each))
+                owner = self._server_of(each) or record.host
+                if _is_for_nodes(each, is_remote=owner != host):
+                    remote.append((owner, each))
                 else:
                     local[each] = None
         view = View(
@@ -86,6 +91,10 @@ class Inspector:
         with self._import_context() if modules else nullcontext():
             found |= differences(modules, view)
         return found | self._ask_nodes(remote, differences_of_files, _WAIT_S, _UNSEEN)
+
+    def _server_of(self, dependency: Dependency) -> str:
+        path = f"{path_of(dependency)}/" if self._folders else ""
+        return next((each.server for each in self._folders if path.startswith(f"{each.path}/")), "")
 
     def _ask_nodes(
         self, used: Iterable[tuple[str, Dependency]], look: _Look, wait_s: float, unseen: str | None = None

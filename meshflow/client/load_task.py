@@ -300,6 +300,7 @@ def main(result_path: str) -> None:
         data = {key: bytes(each) for key, each in packed.data.items()}
         # The rest belongs to this process.
         result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output, data=data)
+        result = replace(result, source=packed.source, folder_uses=packed.folder_uses)
     except MeshflowError as problem:
         result = str(problem)
         if (cause := problem.__cause__) is not None:

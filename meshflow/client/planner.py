@@ -7,6 +7,7 @@ from contextlib import contextmanager, redirect_stdout
 from typing import Any
 
 from meshflow.client.dag_planner import DagPlanner
+from meshflow.client.planned_folders import folders_of_mesh
 from meshflow.client.resolver import Reference, prepare
 from meshflow.client.step_judge import RUN, Mode
 from meshflow.config.config import Config
@@ -45,7 +46,9 @@ def dry_run(
 
     Raises: the errors of a workflow that `Client.submit` raises.
     """
-    return plan(prepare(given_config(config), workflow, arguments), part=Part.of(only, until, again))
+    submission = prepare(config := given_config(config), workflow, arguments)
+    with folders_of_mesh(submission, config):
+        return plan(submission, part=Part.of(only, until, again))
 
 
 def adopt(workflow: Reference, arguments: Mapping[str, Any] | None = None, *, config: Config | None = None) -> RunPlan:
@@ -53,7 +56,9 @@ def adopt(workflow: Reference, arguments: Mapping[str, Any] | None = None, *, co
 
     Raises: as `dry_run`.
     """
-    return plan(prepare(given_config(config), workflow, arguments), adopts=True, is_dry=False)
+    submission = prepare(config := given_config(config), workflow, arguments)
+    with folders_of_mesh(submission, config):
+        return plan(submission, adopts=True, is_dry=False)
 
 
 def plan(

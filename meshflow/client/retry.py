@@ -126,7 +126,7 @@ class PlannedRetry:
                 if reloader.file_notes:
                     reloader.file_notes = ["Changes of parameter files do not apply to the code of the old run."]
         self._old_run, self._doubts = old.run, (*reloader.file_notes, *reloader.doubts)
-        inspector = None if same_code else _inspector(client, self._submission)
+        inspector = None if same_code else _inspector(client, old, self._submission)
         forced = [again] if isinstance(again, str) else list(again)
         if remake:
             forced.append(OTHER_VERSIONS)
@@ -275,11 +275,12 @@ def _spec_of(client: "Client", run: RunRecord) -> WorkflowSpec | None:
         return None  # The retry will report the error.
 
 
-def _inspector(client: "Client", current: Submission | None) -> Inspector:
+def _inspector(client: "Client", old: RunRecord, current: Submission | None) -> Inspector:
     if current is None:
-        return Inspector(client, None, partial(_subrun_stale_reason, client))
+        spec = _spec_of(client, old)
+        return Inspector(client, None, partial(_subrun_stale_reason, client), folders=spec.folders if spec else ())
     code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
-    return Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context)
+    return Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context, current.spec.folders)
 
 
 def _revision(
@@ -607,15 +608,14 @@ def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str])
 
 def _subrun_stale_reason(client: "Client", run: str) -> str:
     """Why the results of a completed run that is a part of another one do not hold; empty: they do."""
-    inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
     try:
         retry = Retry(
-            client.load(RunId(run)),
+            record := client.load(RunId(run)),
             RunId(run),
             wire.StoredDefinitions(),
             0.0,
             rerun_at_most_once=True,
-            inspector=inspector,
+            inspector=_inspector(client, record, None),
         )
         again = perform_steps(client.mesh, retry.plan()).again
     except (NotRetryable, NotFound):

@@ -44,6 +44,7 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests, save_code
+from meshflow.session.runs.folders import with_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
 from meshflow.sources.script import current_folder
@@ -234,6 +235,7 @@ class Schedules:
     ) -> "Submission":
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self._client.mesh)
+        submission = with_folders(submission, self._client.mesh)
         return placed(with_loader(submission, variables or {}, deferred), placement)
 
     def _create(

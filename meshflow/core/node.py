@@ -117,6 +117,7 @@ class Node:
         """The reason why the store does not answer, according to the shell; empty while it answers."""
         self.children: tuple[int, ...] = ()
         """The process ids of the task processes, according to the shell."""
+        self.folder_waits: tuple[tuple[Attempt, str], ...] = ()
         self.builds: tuple[tuple[Attempt, str], ...] = ()
         self.replicas: tuple[Replica, ...] = ()
         self.replica_problem = ""
@@ -240,6 +241,7 @@ class Node:
             self.replica_problem,
             refused=tuple(member for member, at in self._refused.values() if now < at + _REFUSED_S),
             builds=self.builds,
+            folder_waits=self.folder_waits,
             hindrances=self._standing.hindrances(now),
             waiting_for_permanent=self._runs.dispatcher.waiting_for_permanent,
             waits=self._runs.waits,

@@ -34,6 +34,7 @@ CODES = {
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
     "no_node_with_resource": "No node that serves the queue has what the task needs.",
     "resource_busy": "Other tasks have what the task needs.",
+    "folder_unavailable": "The host that serves the folder of a volume is down.",
     "waiting_for_pool": "No node fits now, but a pool starts batch jobs that do.",
     "pool_paused": "Only the jobs of a pool fit, and it is paused because they fail.",
     "limit_reached": "A task waits for its concurrency or rate, a schedule for its last run, or a node for the store.",
@@ -68,6 +69,8 @@ _MISMATCHES: dict[int, str] = {
     Mismatch.UNHEALTHY: "is unhealthy",
     Mismatch.PACKAGES: "cannot load its code",
     Mismatch.AVOIDED: "has failed such tasks",
+    Mismatch.FOLDER: "lacks its folder",
+    Mismatch.VERSION: "is too old to check its folder",
 }
 
 NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
@@ -210,6 +213,8 @@ class Node(NamedTuple):
     """The runs that it manages, each with its report if there is one."""
     reports_waits: bool = True
     """False: it is of version 0.3.0."""
+    folder_waits: Mapping[str, str] = {}
+    """The folders for which running tasks wait, by the names of the tasks."""
 
     @property
     def busy_slots(self) -> int:
@@ -279,15 +284,31 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
             text = f"waits until node {wait.owner} has written the log of its run to the store"
             return Reason("starting", subject, text, task.queued_at)
     passed_over = [name for name, _, _ in wait.passed_over]
+    folder = next((folder for _, mismatch, folder in wait.passed_over if mismatch == Mismatch.FOLDER), "")
+    if folder and not any(task.queue in each.queues and not each.is_draining for each in _without(nodes, passed_over)):
+        return _of_folder(folder, subject, task.queued_at)
     reason = _of_nodes(task, subject, nodes)
     if reason.code != "starting":
         return reason
     if wait.is_behind:
         text = f"waits: limit reached: node {wait.owner} starts no task until the store has saved more of its logs"
         return replace(reason, code="limit_reached", text=text)
-    if passed_over and _of_nodes(task, subject, [each for each in nodes if each.name not in passed_over]) != reason:
+    if passed_over and _of_nodes(task, subject, _without(nodes, passed_over)) != reason:
         return replace(reason, code="slots_busy", text=_waits_for_better_node(task, wait))
     return _of_limit(task, subject) if wait.state is None and task.limit else reason
+
+
+def _without(nodes: Sequence[Node], names: Sequence[str]) -> list[Node]:
+    return [each for each in nodes if each.name not in names]
+
+
+def _of_folder(folder: str, subject: str, since: float | None) -> Reason:
+    text = f"waits for the folder {folder}: that host has no working node, or its disk does not answer"
+    return Reason("folder_unavailable", subject, text, since, fix="meshflow up")
+
+
+def _awaited_folder(task: Task, nodes: Sequence[Node]) -> str:
+    return next((each.folder_waits.get(task.name, "") for each in nodes if each.name == task.node), "")
 
 
 def _of_limit(task: Task, subject: str) -> Reason:
@@ -395,6 +416,8 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "", wait: Wait = U
         case State.RUNNING if environment := build_of(task, nodes):
             text = f"waits while {task.node} makes the environment {environment!r}; its output is in the log"
             return Reason("running", subject, text, task.started_at)
+        case State.RUNNING if folder := _awaited_folder(task, nodes):
+            return _of_folder(folder, subject, task.started_at)
         case State.RUNNING:
             return Reason("running", subject, f"runs on {task.node}", task.started_at)
         case State.COMPLETED if task.is_reused:
@@ -513,12 +536,14 @@ def _of_groups(dags: Sequence[tuple[Sequence[Task], TaskWaits]], nodes: Sequence
     keys: dict[object, object] = {}
     delayed = []
     queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
+    unserved = [node for node in nodes if node.folder_waits]
     for tasks, waits in dags:
         for index, task in enumerate(tasks):
             if task.instances:
                 continue
             if task.state is running:
-                groups.setdefault((task.node, build_of(task, building)), ([], UNKNOWN_WAIT))[0].append(task)
+                key = task.node, build_of(task, building), _awaited_folder(task, unserved)
+                groups.setdefault(key, ([], UNKNOWN_WAIT))[0].append(task)
             elif task.state is queued and task.next_at is not None:
                 delayed.append(task)
             elif task.state is queued:

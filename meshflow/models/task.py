@@ -472,6 +472,10 @@ class BaseTask:
         name has changed."""
         return False
 
+    def _used_folders(self) -> list[tuple[str, bool, bool]]:
+        """The paths of its folder volumes, each with whether it declares inputs there, and outputs."""
+        return []
+
     def merged_outputs(self, arguments: Mapping[str, object], *, follows_map: bool) -> list[str]:
         """The files into which it merges many others, if these arguments of the workflow tell their names."""
         return []

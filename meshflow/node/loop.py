@@ -25,6 +25,8 @@ from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
+from meshflow.node.file_service import FileService
+from meshflow.node.folder_tickets import FolderTickets
 from meshflow.node.inspectors import Inspectors
 from meshflow.node.key_manager import KeyManager
 from meshflow.node.share import Share
@@ -33,6 +35,7 @@ from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
+from meshflow.protocol import folders
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
@@ -146,6 +149,10 @@ class NodeLoop:
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
         self._cache = ResultCache(self._storage, self._supervisor)
         self._inspectors = Inspectors(self._send_now)
+        self._files = FileService(transport.host, supervisor_settings.umask, self._send_about_folder)
+        self._tickets = FolderTickets(
+            node.membership.alive, self._blobs.host_of, self._send_about_folder, self._supervisor.answer
+        )
         self._timer = Timer(loop, self._on_timer)
         self._cpu_s = 0.0
         """The CPU time of this process when the loop was last late."""
@@ -216,6 +223,7 @@ class NodeLoop:
         self._loop.remove_reader(self.transport.fileno())
         self._blobs.exchange.close()
         self._inspectors.close()
+        self._files.close()
         self._submit_asks()
         self._storage.close(grace_s)
         self.keys.close()
@@ -249,13 +257,15 @@ class NodeLoop:
             stuck |= self._stalls.of_link(
                 self._fetching, self._blobs.exchange.crawling, self._blobs.slow_host_count(), now
             )
-            stuck |= self._stalls.of_disk(self._supervisor.pids, now)
+            stuck |= self._stalls.of_disk(pids := self._supervisor.pids, now)
+            self.node.folder_waits = self._tickets.poll(pids)
             self.node.set_stuck(stuck, self._stalls.ailment)
             for poll in self.pollers:
                 poll()
         self._perform(self.node.flush(now))
         self._sleep(now)
-        if (self.node.is_drained and not self.stopped.is_set() and self._storage.is_safe) or self.node.is_cut:
+        is_drained = self.node.is_drained and not self._files.connection_count
+        if (is_drained and not self.stopped.is_set() and self._storage.is_safe) or self.node.is_cut:
             self.stopped.set()
 
     def _waiting_for_store(self) -> dict[Attempt, str]:
@@ -305,6 +315,9 @@ class NodeLoop:
             if isinstance(message, AskInspection):
                 self._inspectors.handle(sender, message)
                 continue
+            if type(message) is folders.AskFolder or type(message) is folders.FolderAnswer:
+                self._receive_about_folder(sender, message)
+                continue
             if isinstance(message, AskVitals):
                 self._supervisor.vitals(message, partial(self._send_now, sender))
                 continue
@@ -323,6 +336,19 @@ class NodeLoop:
         if not self._is_closed:
             self.transport.send(to, message)
             self._wake()
+
+    def _send_about_folder(self, to: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
+        if to == self.transport.me:
+            self._loop.call_soon(self._receive_about_folder, to, message)
+        else:
+            self._perform([Send(to, message)])
+            self._wake()
+
+    def _receive_about_folder(self, sender: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
+        if isinstance(message, folders.AskFolder):
+            self._files.handle(sender, message)
+        else:
+            self._tickets.handle(sender, message)
 
     # --- effects ---
 
@@ -514,6 +540,9 @@ class NodeLoop:
                 answer = partial(self._supervisor.answer, attempt, call, None)
                 self._supervisor.store_calls[attempt, call] = None
                 self._blobs.hand_over(attempt.run, Value(b"", key, size_bytes), NodeId(inbox), answer)
+                return
+            case folders.OPEN_FOLDER, {"folder": str(folder), "is_starting": bool(is_starting)}:
+                self._tickets.request(attempt, call, folder, is_starting=is_starting)
                 return
             case signals.FIND_FILES, _:
                 files = self._value_files()

@@ -8,7 +8,7 @@ import dataclasses
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,6 +31,7 @@ from meshflow.models.workflow import Workflow, require_arguments, resolve_argume
 from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
 from meshflow.packing.environments import Environments, Setting
+from meshflow.packing.folder_uses import FolderUse, folder_uses
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
 from meshflow.pickling import pickler, run_data
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
@@ -82,6 +83,7 @@ class Submission:
     repickle: Callable[[], _Pickles] | None = field(default=None, compare=False, repr=False)
     """Makes these two again."""
     environments: Environments = field(default_factory=Environments, compare=False, repr=False)
+    folder_uses: Collection[FolderUse] = field(default=(), compare=False, repr=False)
 
     def without_data(self) -> "Submission":
         """The same with all data in its pickles. Raises PickleFailed or DataStoreValueError if they are too large."""
@@ -166,6 +168,7 @@ def pack(
     document, data = workflow.parameters.document(given), run_data.RunData()
     with run_data.collected(data):
         native = {name: encode_argument(value, name) for name, value in document.items()}
+    uses: dict[FolderUse, None] = {}
     persist, declared = not workflow.clear_data_store, environments.chosen()
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
@@ -176,7 +179,7 @@ def pack(
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
         functions = workflow.functions if script is None else ()
         define = partial(_definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code)
-        define = partial(define, folder=base_folder, software=software, functions=functions)
+        define = partial(define, folder=base_folder, software=software, functions=functions, uses=uses)
         with run_data.collected(data):
             definitions = {name: define(dag) for name, dag in dags.items()}
 
@@ -189,7 +192,7 @@ def pack(
     recipe = Recipe(workflow, given, base_folder, code)
     shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
     source = code.snapshot, code.script, recipe, code.origin, import_context
-    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle, declared)
+    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle, declared, uses)
 
 
 def _complete(
@@ -340,13 +343,16 @@ def _definition(
     folder: str,
     software: Software | None = None,
     functions: Sequence[object] = (),
+    uses: dict[FolderUse, None] | None = None,
 ) -> DagDefinition:
-    """The tasks start in `folder`, unless the script has changed to another one."""
+    """The tasks start in `folder`, unless the script has changed to another one. `uses` gets their folder volumes."""
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
     if folder and not imported_in:
         code = code._replace(environment={**code.environment, FOLDER: folder})
     references, tasks = profiling.References(is_warm=code.is_warm), dag.tasks
     series = find_series(tasks, [task.name for task in tasks])
+    if uses is not None:
+        uses.update(dict.fromkeys(folder_uses([tasks[each[0]] for each in series])))
     setting_of = declared.settings_of([tasks[each[0]] for each in series], program.folder_of(code.script))
     fingerprints = Fingerprints(_context(code, functions), lambda task: setting_of(task).digest)
     digests, payloads = pack_tasks(

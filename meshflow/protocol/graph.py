@@ -15,6 +15,7 @@ from operator import eq, is_not, ne
 from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.protocol.structs import Struct, tagged
 
@@ -258,6 +259,8 @@ class DagSpec(Struct, tag=82):
     """Of `map_durable`: the arguments of its calls, as `RowInputs`."""
     priority: int = 0
     """The priority of its run, which is added to that of each task."""
+    folders: tuple[BoundFolder, ...] = ()
+    """The folders that its folder volumes mean. At any other path, each host uses what it has."""
 
     @property
     def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:
@@ -383,6 +386,10 @@ class WorkflowSpec(Struct, tag=83):
     """The options of a flow or a flow of flows, which a retry keeps; None: it is another workflow."""
     argument_sources: tuple[ArgumentSource, ...] = ()
     """In the order in which they were given; empty: no parameter file is known."""
+    folders: tuple[BoundFolder, ...] = ()
+    """Those of its dags, which its retries and the runs of a schedule keep."""
+    origin_host: str = ""
+    """The host of the submitter, or the host through which a submitter without a node was connected."""
 
 
 @reads_older_fields()

@@ -10,6 +10,7 @@ A retry sends only `AskChanges`, as often as it needs.
 from enum import Enum
 
 from meshflow.protocol.dependencies import Dependency
+from meshflow.protocol.folders import FolderIdentity
 from meshflow.protocol.structs import Struct, field
 
 CHANGES_SIGN = b"?"
@@ -47,6 +48,8 @@ class Folder(Struct):
     problem: str = ""
     """Why it cannot even be read."""
     exists: bool = True
+    identity: FolderIdentity | None = None
+    """With `mark` as its marker. None: there is no mark, or the inspector is of version 0.3.0."""
 
 
 class Gpus(Struct):
@@ -108,6 +111,8 @@ class AskContacts(Struct):
 
     targets: tuple[Target, ...]
     marks: tuple[str, ...]
+    identities: dict[str, FolderIdentity] = field(default_factory=dict)
+    """By their marks. For the other marks, it only counts whether they exist."""
 
 
 class Port(Enum):

@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any, get_args
 
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.jobs import BatchJob, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.native import refuse
 from meshflow.protocol.records import Value
@@ -44,6 +45,7 @@ class FlatJob(Struct, tag=45):
     code_data: bytes = b""
     refused_grade: int = 0
     is_resumable: bool = False
+    folders: tuple[BoundFolder, ...] = ()
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -67,7 +69,9 @@ def flatten(job: Job) -> FlatJob:
 def job_row(job: Job) -> tuple[Any, ...]:
     """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    return row if any(row[-4:]) else row[:-4] if job.needs else row[:-5]
+    if row[-1]:
+        return row
+    return row[:-1] if any(row[-5:]) else row[:-5] if job.needs else row[:-6]
 
 
 def unflatten(flat: FlatJob) -> Job:

@@ -13,6 +13,7 @@ from itertools import takewhile
 from typing import Self
 
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, replace
 
@@ -94,6 +95,8 @@ class _DagJob(_Job, kw_only=True):
     """The `trace` of its run."""
     forced: tuple[str, ...] = ()
     """The tasks of its dag that must not take their results from the cache."""
+    folders: tuple[BoundFolder, ...] = ()
+    """Those of its dag."""
 
     @property
     def payloads(self) -> tuple[str, ...]:
@@ -189,6 +192,7 @@ class GroupJob(_DagJob, kw_only=True):
             persist=self.persists(attempt),
             trace=self.trace,
             forced=self.forced,
+            folders=self.folders,
             initial=self.initial,
         )
 

@@ -21,6 +21,7 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
+from meshflow.protocol.folders import AskFolder, FolderAnswer
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.job_encoding import read_jobs
 from meshflow.protocol.jobs import Job
@@ -406,6 +407,8 @@ Message = (
     | KeysHeld
     | AskInspection
     | Inspected
+    | AskFolder
+    | FolderAnswer
     | BlobsDone
     | BlobsNeeded
     | BlobsWanted

@@ -41,6 +41,8 @@ class Cause(Enum):
     RETURNED = "returned"
     DECLINED = "declined"
     """A probe has found no result, or a split needs all rows of its parents."""
+    FOLDER_UNAVAILABLE = "folder_unavailable"
+    """The node does not see the folder of the step, and the host that serves the folder is down."""
     CLIENT_UNREACHABLE = "client_unreachable"
     """The process of a lease cannot connect to the socket of its client."""
 

@@ -36,11 +36,13 @@ class Mismatch(IntEnum):
     UNHEALTHY = 5
     PACKAGES = 6
     AVOIDED = 7
+    FOLDER = 8
+    VERSION = 9
 
     @property
     def is_preference(self) -> bool:
         """Whether the node would get the job if there were no better one."""
-        return self in (Mismatch.UNHEALTHY, Mismatch.PACKAGES, Mismatch.AVOIDED)
+        return self in (Mismatch.UNHEALTHY, Mismatch.PACKAGES, Mismatch.AVOIDED, Mismatch.VERSION)
 
 
 class PassedOver(NamedTuple):
@@ -50,7 +52,7 @@ class PassedOver(NamedTuple):
     tasks: tuple[int, ...]
     """Empty: there are too many to list, and this stands for all further tasks of the queue."""
     nodes: tuple[tuple[str, int, str], ...]
-    """For each node: its name, its `Mismatch`, and how its packages differ, if that is known."""
+    """For each node: its name, its `Mismatch`, and how its packages differ or which folder it lacks."""
 
 
 class Waits(NamedTuple):

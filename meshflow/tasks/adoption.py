@@ -3,7 +3,6 @@ commands or its function name."""
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.check import current_state
@@ -56,10 +55,4 @@ def assumed_dependencies(
 
 def linked_dependencies(storage: Storage, inputs: Iterable[str]) -> list[Dependency]:
     """The files to which its HDF5 inputs lead."""
-    found: list[Dependency] = []
-    for key in inputs if storage.folder is not None else ():
-        with suppress(OSError):
-            found += hdf5_links.dependencies_of(
-                [os.path.join(f"{storage.folder}/", key)] if key.endswith(hdf5_links.SUFFIXES) else []
-            )
-    return found
+    return [each for key in inputs if key.endswith(hdf5_links.SUFFIXES) for each in storage.linked_dependencies(key)]

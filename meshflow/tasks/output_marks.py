@@ -1,4 +1,4 @@
-"""`temp` and `optional`: what the name of an input or output says about its file. A step keeps them apart."""
+"""`temp`, `optional` and `directory`: what the name of an input or output says about its files."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -9,7 +9,7 @@ from meshflow.errors import UsageError
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.tasks.file_names import FileName, Values
 
-TEMP, OPTIONAL = "temp", "optional"
+TEMP, OPTIONAL, DIRECTORY = "temp", "optional", "directory"
 
 
 class MarkedName(str):
@@ -21,6 +21,13 @@ class MarkedName(str):
 @dataclass(frozen=True, slots=True)
 class OptionalOutputs:
     """The places of the optional ones among the outputs of a step. Nodes that lack this class refuse the step."""
+
+    places: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class OwnedOutputs:
+    """The places of the outputs with the mark `directory`, and likewise."""
 
     places: tuple[int, ...]
 
@@ -55,6 +62,17 @@ def optional(name: str) -> str:
     return _marked(name, OPTIONAL)
 
 
+def directory(name: str) -> str:
+    """An output folder that belongs to its step alone. The folder does not exist when the step starts. Afterwards the
+    folder on the volume has only what the step has written; its other files move to the replaced files."""
+    marked = _marked(name, DIRECTORY)
+    if marked.rstrip("/") in ("", "."):
+        raise UsageError("a step cannot own its whole volume; give directory() the name of a folder")
+    tree = MarkedName(f"{marked.rstrip('/')}/")
+    tree.marks = marked.marks
+    return tree
+
+
 def _marked(name: str, mark: str) -> MarkedName:
     if not isinstance(name, str | PurePath):
         raise UsageError(f"{mark}() takes the name of one output as a text, not {name!r:.80}")
@@ -65,9 +83,17 @@ def _marked(name: str, mark: str) -> MarkedName:
 
 def optional_outputs(names: Sequence[str] | Mapping[str, str]) -> OptionalOutputs | None:
     """Those of the `outputs` of a step; None: it has none."""
+    return OptionalOutputs(places) if (places := _places_of(names, OPTIONAL)) else None
+
+
+def owned_outputs(names: Sequence[str] | Mapping[str, str]) -> OwnedOutputs | None:
+    """Those of the `outputs` of a step; None: it has none."""
+    return OwnedOutputs(places) if (places := _places_of(names, DIRECTORY)) else None
+
+
+def _places_of(names: Sequence[str] | Mapping[str, str], mark: str) -> tuple[int, ...]:
     listed = names.values() if isinstance(names, Mapping) else names
-    places = tuple([at for at, name in enumerate(listed) if OPTIONAL in getattr(name, "marks", ())])
-    return OptionalOutputs(places) if places else None
+    return tuple([at for at, name in enumerate(listed) if mark in getattr(name, "marks", ())])
 
 
 def optional_inputs(task: str, names: Sequence[str] | Mapping[str, str]) -> OptionalInputs | None:
@@ -77,6 +103,7 @@ def optional_inputs(task: str, names: Sequence[str] | Mapping[str, str]) -> Opti
         UsageError: a mark makes no sense there.
     """
     refuse_mark(task, names, TEMP)
+    refuse_mark(task, names, DIRECTORY)
     placeholders = {name: FileName(name).placeholders for name in names_marked(names, OPTIONAL)}
     for name in (name for name, own in placeholders.items() if len(own) != 1):
         raise UsageError(

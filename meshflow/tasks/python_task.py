@@ -8,6 +8,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.tasks.named_folders import named_folders
 from meshflow.tasks.options import TaskCallback, TaskOptions
 
 
@@ -26,6 +27,9 @@ class PythonTask(BaseTask):
     def __init__(self, name: str, callback: TaskCallback | None = None, **options: Unpack[TaskOptions]) -> None:
         super().__init__(name, **options)
         self._callback = callback
+
+    def _used_folders(self) -> list[tuple[str, bool, bool]]:
+        return named_folders(self._callback)
 
     def run(
         self,

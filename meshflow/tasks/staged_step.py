@@ -13,6 +13,7 @@ from meshflow.tasks.file_names import EmptyValue, FileName
 from meshflow.tasks.output_marks import (
     OptionalInputs,
     OptionalOutputs,
+    OwnedOutputs,
 )
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
@@ -22,6 +23,7 @@ from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import folder_of
 
 if TYPE_CHECKING:
     from meshflow.tasks.step_scripts import StepScripts
@@ -35,6 +37,7 @@ class StagedStep(CallableStep):
     _copy_inputs = True
     _optional_inputs: OptionalInputs | None = None
     _optional: OptionalOutputs | None = None
+    _owned: OwnedOutputs | None = None
     _scratch: Sequence[str] = ()
     _earlier_written: tuple[str, ...] = ()
     """The `_written` of earlier steps, if it searches files. `./` if one of them has this output."""
@@ -69,6 +72,10 @@ class StagedStep(CallableStep):
     def has_files(self) -> bool:
         """Whether it declares inputs or outputs, and therefore works in a separate folder."""
         return bool(self._inputs or self._outputs or self._log)
+
+    def _used_folders(self) -> list[tuple[str, bool, bool]]:
+        path, reads, writes = folder_of(self._volume), bool(self._inputs or self._searched), self._outputs or self._log
+        return [*super()._used_folders(), *([(path, reads, bool(writes))] if path and (reads or writes) else [])]
 
     def _check_volume(self) -> None:
         if (self._outputs or self._log) and self._volume is None:
@@ -177,6 +184,13 @@ class StagedStep(CallableStep):
         required = [name for at, name in enumerate(self._outputs) if at not in self._optional.places]
         return {*files.outputs} - {str(key) for name in required for key in files.by_output[name.text]}
 
+    def _owned_trees(self, files: StepFiles) -> dict[str, list[str]]:
+        """Its outputs with the mark `directory`, each with the files that stay there although they are no outputs."""
+        if self._owned is None:
+            return {}
+        names = [name for at, name in enumerate(self._outputs) if at in self._owned.places]
+        return {str(tree): [files.log] if files.log else [] for name in names for tree in files.by_output[name.text]}
+
     def _staging(self, data: MultiTaskData, optional: Collection[str] = ()) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
@@ -218,6 +232,7 @@ class StagedStep(CallableStep):
         if self._log:
             self._check_volume()
         staging = self._staging(data, self._optional_keys(files))
+        staging.owned = self._owned_trees(files)
         with staging.folder(files.inputs, files.outputs, report, scripts) as folder:
             if files.log is None or self._volume is None:
                 yield folder, None

@@ -34,6 +34,7 @@ from meshflow.tasks.output_marks import (
     names_marked,
     optional_inputs,
     optional_outputs,
+    owned_outputs,
     refuse_mark,
 )
 from meshflow.tasks.staged_step import StagedStep
@@ -176,6 +177,8 @@ class Step(StagedStep):
                 self._temporary = temporary
             if (optional := optional_outputs(options["outputs"])) or self._optional:
                 self._optional = optional
+            if (owned := owned_outputs(options["outputs"])) or self._owned:
+                self._owned = owned
         if "log" in options and (options["log"] is not None or self._log):
             for mark in (TEMP, OPTIONAL):
                 refuse_mark(self.name, [options["log"]], mark)

@@ -109,6 +109,7 @@ class FileSearch:
         self._refuse_slashes(pattern)
         found, listed = self._earlier.matching(pattern), []
         if storage := self._storage_for(pattern.text):
+            storage.declare(pattern.top)
             listed = pattern.search(storage)
             storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
         if self._may_be_literal and (literal := "*".join(pattern.literals)) in (*found, *listed):
@@ -200,23 +201,19 @@ class FileSearch:
 
     def warn_of_broken_links(self, pattern: Pattern) -> None:
         """Name the links on a folder volume that would fit if they led to a file, and the empty folders that fit."""
-        from meshflow.dependencies.observer import observer  # Few steps need these.
-        from meshflow.volumes.listing import broken_links_in
-
         broken: set[str] = set()
         empty: set[str] = set()
         end = "/" * is_tree(pattern.text)
 
         def names_in(folder: str) -> list[str]:
-            with observer.paused():
-                path = os.path.join(f"{self._storage.folder}/", folder)
-                broken.update(folder + name + end for name in broken_links_in(path))
-                names = self._storage.names_in(folder)
-                if not names and pattern.match(folder) and os.path.isdir(path):
-                    empty.add(folder)
+            links, names = self._storage.broken_links_in(folder), self._storage.names_in(folder)
+            broken.update(folder + name + end for name in links or ())
+            if not names and pattern.match(folder) and links is not None:
+                empty.add(folder)
             return [name for name in names if is_tree(name)]
 
-        if self._storage.folder is not None:
+        if self._storage.home_folder is not None:
+            self._storage.declare(pattern.top)
             pattern.search(SimpleNamespace(names_in=names_in))
         if links := [key for key in broken if pattern.match(key) and "/." not in f"/{key}"]:
             _log.warning("%r leaves out links that lead to no file: %s", pattern.text, format_keys(links))
@@ -239,7 +236,7 @@ class FileSearch:
         start = f"no file on volume {self._volume.name!r} fits {pattern.text!r}"
         if leftovers := pattern.search(self._storage):
             return f"{start}, except outputs that are not of this run: {format_keys(leftovers)}"
-        folder = pattern.literals[0][: pattern.literals[0].rfind("/") + 1]
+        folder = pattern.top
         while folder and not self._storage.names_in(folder):
             folder = folder[: folder.rfind("/", 0, -1) + 1]
         names = [name for name in self._storage.names_in(folder) if not name.startswith(".")]

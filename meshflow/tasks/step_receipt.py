@@ -29,6 +29,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.tasks.step import Step, value_label
+from meshflow.volumes import run_folders
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
@@ -93,15 +94,16 @@ class StepReceipt:
         scripts = self._scripts = step._scripts and step._submitted_scripts()
         staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data), scripts=scripts)
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
-        if step._bound is not None and access is Access.FULL and self.storage.folder is not None:
+        if step._bound is not None and access is Access.FULL and self.storage.home_folder is not None:
             step._bound.storage = self.storage
         self._log, self._optional = files.log, step._optional_keys(files)
         self._temporary, self._is_called = {*step._temporary_names}, step._bound is not None
+        self._owned = step._owned_trees(files)
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
         self._name = short_digest(ascii(named).encode())
-        places = self._places = (self.storage.folder or "", script_folder)
+        places = self._places = (self.storage.home_folder or "", script_folder)
         self._stored = self._read(self._name)
         self._values = step.receipt_values(data, store)
         own = {name: _digest(value, places) for name, value in self._values.items()}
@@ -174,6 +176,8 @@ class StepReceipt:
             elif state is not None:
                 log = {self._log: file._replace(state=state)}
         receipt = receipt._replace(inputs=now.inputs, outputs=outputs, log=log)
+        if run_folders.active and self.storage.is_served:
+            view = run_folders.active.view(view, self.storage.home_folder, self._moved(receipt))
         try:
             if changed := (self._scripts.first_change if self._scripts else first_change)(self._moved(receipt), view):
                 return Verdict(changed)
@@ -206,6 +210,9 @@ class StepReceipt:
         assert verdict.receipt is not None
         if not all(map(self.storage.restore, verdict.replaced)):
             return False
+        if self._owned and not self._is_latest(verdict.receipt):
+            for tree, others in self._owned.items():
+                self.storage.remove_others(tree, [*verdict.receipt.outputs, *others])
         is_outdated = verdict.receipt != self.latest and (self._outputs or self._is_latest(verdict.receipt))
         if is_outdated or self._lacks_key():
             with suppress(VolumeFailed):

@@ -11,7 +11,7 @@ from meshflow.errors import UsageError
 from meshflow.models.wiring import ValueOf, Wiring
 from meshflow.tasks.file_names import FileName
 from meshflow.tasks.output_check import OutputCheck
-from meshflow.volumes.keys import ALL
+from meshflow.volumes.keys import ALL, covering
 from meshflow.volumes.patterns import Pattern
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ def record_writer(wiring: Wiring, step: "Step") -> None:
             is_before[other] = other in wiring.before(step.name)
         return None if is_before[other] else other
 
+    _check_owned_folders(wiring, step)
     for name in (each for each in step._outputs if each.text != ALL):
         outputs = [*_outputs(step, name)]
         for text, origin in outputs:
@@ -50,6 +51,26 @@ def record_writer(wiring: Wiring, step: "Step") -> None:
                 if other := unordered(tuple(Pattern(text).literals)):
                     wiring.rivals |= {other, step.name}
                     wiring.make_check = _final_check
+
+
+def _check_owned_folders(wiring: Wiring, step: "Step") -> None:
+    """Refuse a file of one step in the `directory()` of another, which would remove the file."""
+    url = step.volume and step.volume.url
+    for place, name in enumerate([*step._outputs, *([step._log.name] if step._log else [])]):
+        for text in name.patterns(_constants(step)):
+            own, *trees = covering("*".join(Pattern(text).literals))
+            if step._owned and place in step._owned.places:
+                wiring.writers["owns", url, own] = step.name
+            for tree in trees:
+                wiring.writers.setdefault(("writes below", url, tree), step.name)
+            for tree in (own, *trees):
+                owner = wiring.writers.get(("owns", url, tree))
+                writer = wiring.writers.get(("writes below", url, tree)) if owner == step.name else step.name
+                if owner and writer and writer != owner and (tree != own or owner == step.name):
+                    raise UsageError(
+                        f"task {writer!r} writes into {tree!r}, which is a directory() of task {owner!r} and has only "
+                        "its files; write beside that folder"
+                    )
 
 
 def _final_check(wiring: Wiring) -> tuple[OutputCheck, list[str]] | None:

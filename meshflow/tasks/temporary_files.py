@@ -5,7 +5,6 @@
 
 import logging
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from meshflow.dependencies.observer import observer
@@ -99,14 +98,10 @@ class Remover(Mappable):
 
 
 def _remove(volume: Volume, name: str, files: Sequence[FileRef]) -> None:
-    from pathlib import Path  # Submissions do not need these.
-
-    from meshflow.volumes.storage import Storage
+    from meshflow.volumes.storage import Storage  # Submissions do not need it.
 
     storage = Storage(volume)
     for file in files:
         storage.remove(file)
-    if is_tree(name) and storage.folder is not None:
-        for tree in sorted({each for file in files for each in covering(file.key)[1:] if each >= name}, reverse=True):
-            with suppress(OSError):  # It has other files.
-                Path(storage.folder, tree).rmdir()
+    if is_tree(name):
+        storage.remove_empty([each for file in files for each in covering(file.key)[1:] if each >= name])

@@ -9,6 +9,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import ValueOf, map_leaves
 from meshflow.pickling import random_streams
+from meshflow.tasks.named_folders import named_folders
 
 
 class WiredTask(BaseTask):
@@ -19,6 +20,9 @@ class WiredTask(BaseTask):
     _parents: tuple[str, ...] = ()
     _shared: tuple[str, ...] = ()
     """The parents whose results other tasks get too."""
+
+    def _used_folders(self) -> list[tuple[str, bool, bool]]:
+        return named_folders(getattr(self, "_function", None), [*self._arguments, *self._keywords.values()])
 
     def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all tasks, except that parents are described by their positions, because their names may

@@ -39,9 +39,8 @@ class _PendingConnection(Struct, frozen=False):
 
 
 class _Offer(Struct):
-    memory_file: MemoryFile
     key: bytes
-    then: Callable[[bool], object]
+    on_connect: Callable[[socket.socket, bytes], None]
 
 
 class TicketPort:
@@ -64,10 +63,14 @@ class TicketPort:
         Raises:
             OSError: no port can be opened.
         """
+        return self.admit(partial(self._send, memory_file, then))
+
+    def admit(self, on_connect: Callable[[socket.socket, bytes], None]) -> tuple[int, bytes, bytes]:
+        """As `offer`, but `on_connect` gets the connection and the key."""
         if self._server is None:
             self._server = self._open()
         ticket, key = os.urandom(TICKET_BYTES), os.urandom(KEY_BYTES)
-        self._tickets[ticket] = _Offer(memory_file, key, then)
+        self._tickets[ticket] = _Offer(key, on_connect)
         self._loop.call_later(_TICKET_S, self._take, ticket)
         return self._server.getsockname()[1], ticket, key
 
@@ -149,20 +152,23 @@ class TicketPort:
         self._forget(pending)
         found = self._take(pending.ticket)
         assert found is not None
-        connection = Connection(pending.peer)
+        found.on_connect(pending.peer, found.key)
+
+    def _send(self, memory_file: MemoryFile, then: Callable[[bool], object], peer: socket.socket, key: bytes) -> None:
+        connection = Connection(peer)
         self._sending[connection] = None
-        sending = self._loop.run_in_executor(self._senders, connection.send, found.memory_file, found.key)
-        sending.add_done_callback(partial(self._sent, pending, connection, found.then))
+        sending = self._loop.run_in_executor(self._senders, connection.send, memory_file, key)
+        sending.add_done_callback(partial(self._sent, peer, connection, then))
 
     def _sent(
         self,
-        pending: _PendingConnection,
+        peer: socket.socket,
         connection: Connection,
         then: Callable[[bool], object],
         done: "asyncio.Future[None]",
     ) -> None:
         del self._sending[connection]
-        pending.peer.close()
+        peer.close()
         if not done.cancelled():
             then(done.exception() is None)  # After an error, the receiver asks again.
 

@@ -24,7 +24,7 @@ KEY_BYTES = 32
 _PIECE_BYTES = 64 * 1024
 """The size of one piece. It stays in the cache of a processor core while it is read, encrypted and sent."""
 _TAG_BYTES = 16
-_NONCE_BYTES = 12
+NONCE_BYTES = 12
 
 _STALL_S = 10
 """If the other end accepts no data for this time, in seconds, or its host does not answer, it is regarded as dead. A
@@ -124,6 +124,11 @@ def _set_timeouts(peer: socket.socket) -> None:
     if not IS_LINUX:  # The other end is a tunnel, which has its own.
         return
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _TIMEVAL.pack(_STALL_S, 0))
+    keep_alive(peer)
+
+
+def keep_alive(peer: socket.socket) -> None:
+    """Let the kernel end a connection whose other host no longer answers."""
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
         (socket.TCP_KEEPIDLE, _STALL_S // 2),
@@ -142,4 +147,4 @@ def _buffers() -> tuple[memoryview, memoryview]:
 def _pieces(size_bytes: int) -> Iterator[tuple[int, int, bytes]]:
     """The start, size and nonce of each piece."""
     for number, start in enumerate(range(0, size_bytes, _PIECE_BYTES)):
-        yield start, min(_PIECE_BYTES, size_bytes - start), number.to_bytes(_NONCE_BYTES, "big")
+        yield start, min(_PIECE_BYTES, size_bytes - start), number.to_bytes(NONCE_BYTES, "big")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from meshflow.tasks.file_finder import find_files
-    from meshflow.tasks.output_marks import optional, temp
+    from meshflow.tasks.output_marks import directory, optional, temp
     from meshflow.tasks.sheet_reader import read_rows
     from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
     from meshflow.volumes.file_ref import FileRef
@@ -35,6 +35,7 @@ __all__ = [
     "UnknownFileType",
     "Volume",
     "VolumeFailed",
+    "directory",
     "find_files",
     "load_file",
     "optional",
@@ -54,6 +55,7 @@ _MODULES = {
     "UnknownFileType": ".file_types",
     "Volume": ".volume",
     "VolumeFailed": ".errors",
+    "directory": "..tasks.output_marks",
     "find_files": "..tasks.file_finder",
     "load_file": ".files",
     "optional": "..tasks.output_marks",

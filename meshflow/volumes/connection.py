@@ -54,12 +54,17 @@ class Access(Enum):
 class Connection:
     """The part of a `Storage` that needs the content of no file."""
 
+    is_served = False
+    """Whether it is a folder of another host."""
+
     def __init__(self, volume: Volume, access: Access = Access.FULL) -> None:
         """Raises:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
         if not IS_LINUX and (folder := folder_of(volume)) is not None:
-            raise VolumeFailed(f"volume {volume.name!r} is the folder {folder} of the nodes; copy its files with scp")
+            raise VolumeFailed(
+                f"volume {volume.name!r} is the folder {folder} of the nodes, and none of them serves it"
+            )
         if IS_WINDOWS:
             raise NeedsLinux(f"opening volume {volume.name!r}")
         self._volume = volume
@@ -93,7 +98,7 @@ class Connection:
         """Whether copies of its files on this node save time."""
         if access is Access.STAMPS and not self._is_local:
             raise FileChanged(f"the files of volume {volume.name!r} are too far away")
-        self._description = _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
+        self._description = describe(volume)
 
     @property
     def volume(self) -> Volume:
@@ -104,6 +109,11 @@ class Connection:
     def folder(self) -> str | None:
         """Its path without a slash at the end; None: it is no folder of this host."""
         return self._top if self._is_local else None
+
+    @property
+    def home_folder(self) -> str | None:
+        """As `folder`, but also for a served folder, whose path means nothing on this host."""
+        return self._top if self._is_local or self.is_served else None
 
     def work_area(self) -> Path | None:
         """The place for working folders from which outputs are renamed; None: `TMPDIR` serves as well, or better."""
@@ -149,6 +159,23 @@ class Connection:
                     names.add(own.rpartition("/")[2] + "/" * is_folder)
             return sorted(names)
         return []
+
+    def broken_links_in(self, folder: str) -> list[str] | None:
+        """The names of the links in a directory that lead nowhere; None: it is no directory of a folder volume."""
+        with observer.paused():
+            path = self._path(folder)
+            return listing.broken_links_in(path) if self._is_local and os.path.isdir(path) else None
+
+    def linked_dependencies(self, key: str) -> list[Dependency]:
+        """The files to which an HDF5 file of a folder volume leads."""
+        from meshflow.volumes import hdf5_links  # Few steps need it.
+
+        with suppress(OSError):
+            return [*hdf5_links.dependencies_of([self._path(key)])] if self._is_local else []
+        return []
+
+    def declare(self, name: str) -> None:
+        """A step has this file or tree as an input. A server refuses other paths outside of its folder."""
 
     def exists(self, key: str) -> bool:
         """Whether it has such a file."""
@@ -334,8 +361,12 @@ def _disk_of(folder: str, tmpdir: str) -> tuple[int, bool]:
     return -1, True
 
 
-def _describe(volume: Volume) -> str:
+def describe(volume: Volume) -> str:
     """The volume in a dependency."""
+    return _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
+
+
+def _describe(volume: Volume) -> str:
     return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
 
 

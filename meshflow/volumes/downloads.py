@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, BinaryIO
 
 from meshflow.dependencies.states import status
+from meshflow.errors import MeshflowError
 from meshflow.volumes import file_cache
 from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
 from meshflow.volumes.connection import MODE, TRIES, StrPath
@@ -109,19 +110,21 @@ class Downloads(FileStates):
                 yield file
 
     def _get(self, path: str, target: StrPath, key: str) -> None:
-        with self._translate_errors(f"read for {key!r}"):
-            try:
-                is_shared = self._fs.get_file(path, str(target))
-                self.copied_bytes += status(target).st_size if self._is_local and not is_shared else 0
-            except FileNotFoundError:
-                raise self._missing(key) from None
-            except OSError as exc:
-                if exc.errno != errno.ENOSPC:
-                    raise
-                raise DiskFull(
-                    f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of this node; make room in "
-                    f"{gettempdir()}, start the node with another TMPDIR, or give the step copy_inputs=False"
-                ) from None
+        try:
+            is_shared = self._fs.get_file(path, str(target))
+            self.copied_bytes += status(target).st_size if self._is_local and not is_shared else 0
+        except Exception as exc:
+            raise self._copy_failure(exc, key) from None
+
+    def _copy_failure(self, exc: Exception, key: str) -> MeshflowError:
+        if isinstance(exc, FileNotFoundError):
+            return self._missing(key)
+        if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:
+            return DiskFull(
+                f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of this node; make room in "
+                f"{gettempdir()}, start the node with another TMPDIR, or give the step copy_inputs=False"
+            )
+        return self._failure(exc, f"read for {key!r}")
 
     def _copy_metadata(self, found: Mapping[str, Any], target: StrPath, ref: FileRef | None = None) -> None:
         """Give a copy the time and the permissions of its original, and permission to write. Only local folders have
@@ -133,6 +136,6 @@ class Downloads(FileStates):
         # The last nanosecond shows a change even if it is within the same tick of the disk's clock as the original.
         os.utime(target, ns=(time.time_ns(), round(seconds * 1e6) * 1000 + 1))
         recorded_mode = None if ref is None else ref.mode
-        mode = found["mode"] if self._is_local else recorded_mode
+        mode = found["mode"] if self._is_local or self.is_served else recorded_mode
         if mode is not None:
             os.chmod(target, mode & MODE | _OWNER_MODE)

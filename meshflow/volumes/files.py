@@ -10,6 +10,7 @@ from meshflow.config.document import errors_in_file
 from meshflow.config.texts import BadText, ambiguous_encoding
 from meshflow.errors import UsageError
 from meshflow.volumes import diversion
+from meshflow.volumes.file_access import open_file
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import PLAIN, FileType, find_file_type, load_legacy_yaml, type_of_name
 from meshflow.volumes.keys import is_tree, validate_key
@@ -71,7 +72,7 @@ def load_file(ref: FileRef, type: str | FileType | None = None, *, encoding: str
     file_type = _resolve_type(ref.type if type is None else type)
     is_legacy = ref.mode is None  # Only references of version 0.1.0 have none.
     load = load_legacy_yaml if file_type.name == "yaml" and is_legacy else file_type.load
-    with Storage(ref.volume).opened(ref) as file, errors_in_file(ref.key, Exception):
+    with open_file(ref) as file, errors_in_file(ref.key, Exception):
         return load(file if encoding is None else _in_utf8(file.read(), encoding))
 
 

@@ -55,6 +55,11 @@ class Pattern:
             seen.add(name)
         return re.compile("".join(pieces))
 
+    @property
+    def top(self) -> str:
+        """The folder in which all files lie that fit."""
+        return self.literals[0][: self.literals[0].rfind("/") + 1]
+
     def match(self, key: str) -> re.Match[str] | None:
         """The parts of a key that fits; None if it does not."""
         return self._regex.fullmatch(key)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any
 
-from meshflow.dependencies.check import differences, own_view
+from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, differences, own_view
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import WorkflowError
 from meshflow.pickling import pickler
@@ -13,6 +13,7 @@ from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, without_caches
 from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import folder_of
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.volume import Volume
 
@@ -29,6 +30,7 @@ class Volumes:
         """The current state of a file or folder. If it is unknown, a question mark and the reason."""
         try:
             storage, name = self._storage(dependency.detail), dependency.name
+            storage.declare(Pattern(name[len(ALL) :]).top if name.startswith(ALL) else name)
             if dependency.kind is not Kind.INPUTS:
                 return storage.checksum(name) or ABSENT
             keys = Pattern(name.removeprefix(ALL)).search(storage) if name.startswith(ALL) else storage.keys_below(name)
@@ -56,6 +58,13 @@ def differences_on_host(wanted: Iterable[Dependency], load: _Load = pickler.load
     """Those of these variables and files outside the snapshot that have changed here, each with its state."""
     look = Volumes(load).state_of
     return differences(wanted, own_view(CodeVersion())._replace(inputs=look, saved=look))
+
+
+def path_of(dependency: Dependency) -> str:
+    """The path of a file, or the folder of its volume; empty: the dependency has neither."""
+    if dependency.kind in ON_VOLUMES:
+        return folder_of(_volume(dependency.detail)) or ""
+    return dependency.name if dependency.kind in ON_DISK else ""
 
 
 def _volume(detail: str, load: _Load = pickler.loads) -> Volume:

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
-from itertools import chain
+from itertools import chain, filterfalse
 from pathlib import Path
 from stat import S_ISLNK, S_ISREG, S_IXUSR
 from typing import BinaryIO, NamedTuple, Protocol
@@ -29,7 +29,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
 from meshflow.system.file_times import is_whole, unsettled_s
-from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, stale_files
+from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, run_folders, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.file_ref import FileRef
@@ -81,6 +81,7 @@ class _Master(NamedTuple):
     path: str
     original: str
     """Its path on a folder volume; empty on a server."""
+    key: str = ""
 
 
 class Leftovers(Protocol):
@@ -118,6 +119,8 @@ class Staging:
     _working_folder: WorkingFolder
     _inner = ""
     """The tree in it in which the step works."""
+    owned: Mapping[str, Sequence[str]] = {}
+    """The output folders that the step creates itself, each with the files there that it does not replace."""
 
     def __init__(
         self,
@@ -198,6 +201,7 @@ class Staging:
             names = [*map(str, inputs), *outputs]
             self._inner = inner_tree(names)
             trees = frozenset([tree for name in names for tree in trees_of(name)])
+            trees = frozenset(filterfalse(self._is_owned, trees)) if self.owned else trees
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
             whole = self._working_folder.path
             top = f"{whole}/{self._inner}".removesuffix("/")
@@ -232,7 +236,10 @@ class Staging:
         if self._copy_inputs:
             self._hint_at_links()
         for key in outputs:
-            self._make_folders(key)
+            self._make_folders(max(filterfalse(self._is_owned, trees_of(key)), default="") if self.owned else key)
+
+    def _is_owned(self, key: str) -> bool:
+        return any(covers(tree, key) for tree in self.owned)
 
     def _finish(self, outputs: Sequence[str], report: str | None, folder: str) -> None:
         if problem := self._changed_link():
@@ -241,6 +248,8 @@ class Staging:
         is_output = report is None or any(covers(key, report) for key in outputs)
         if not is_output and (problem := self._save_report(report, folder)):
             _log.warning(problem)
+        for tree, others in self.owned.items():
+            self.storage.remove_others(tree, [*self._published, *others])
         if produced:
             record_outputs(self._data, self._task, produced)
         if any(map(is_tree, produced)):
@@ -427,21 +436,30 @@ class Staging:
                 self._masters.append(_Master(master.storage, source.path, source.path))
 
     def _stage_remote_sources(self, master: _Master, names: list[str], folder: str) -> Iterator[str]:
-        """The same for a server. The key of the step lacks these inputs, so its result is not kept."""
+        """The same for a server. The key of the step lacks these inputs, so its result is only kept if the server is a
+        node, which tells the dependencies."""
+        is_served = master.storage.is_served
+        if is_served and names:
+            observer.add(*master.storage.linked_dependencies(master.key))
         for name in names:
             beside = os.path.basename(name) if os.path.isabs(name) else name
             path = os.path.normpath(os.path.join(os.path.dirname(master.path), beside))
             key = path.removeprefix(f"{folder}/")
             if key != path and (path in self._inputs or self._is_output(key)):
                 continue
+            if is_served and (beside != name or key == path or not master.storage.exists(key)):
+                raise VolumeFailed(
+                    f"the HDF5 input {master.key!r} leads to {name}, which only the host of its volume can follow"
+                )
             if key == path or master.storage.state(key) is None:
                 observer.add(Dependency(Kind.UNKNOWN, f"an input leads to {name}, which is not on its volume"))
                 yield name
                 continue
             _, sha256 = master.storage.fetch(key, self._input_path(folder, key))
             self._inputs[path] = _stamp(path)
-            master.storage.record(Kind.INPUT, key, sha256)
-            self._masters.append(_Master(master.storage, path, ""))
+            if not is_served:
+                master.storage.record(Kind.INPUT, key, sha256)
+            self._masters.append(_Master(master.storage, path, "", key))
 
     def _is_output(self, key: str) -> bool:
         return not self._declared_outputs.isdisjoint(covering(key))
@@ -478,6 +496,7 @@ class Staging:
             found = {*found, *scripts}
         volume = volume_for(wanted, self._volume)
         storage = self._own_storage(f"the input {wanted!r}") if volume is None else self._storage(volume)
+        storage.declare(wanted)
         if not is_tree(wanted):
             return [(storage, wanted)]
         keys = storage.keys_below(wanted)
@@ -572,7 +591,7 @@ class Staging:
             self._fresh[path] = sha256
         if path.endswith(hdf5_links.SUFFIXES):
             original = "" if storage.folder is None else os.path.join(f"{storage.folder}/", key)
-            self._masters.append(_Master(storage, path, original))
+            self._masters.append(_Master(storage, path, original, key))
         if storage.is_remote:
             self._cacheable.append((path, sha256, self._inputs[path]))
 
@@ -599,6 +618,7 @@ class Staging:
                 what = "to a folder" if each.is_dir() else "that leads to no file"
                 _log.warning("%r is left out of the output %r, as it is a link %s", name, key, what)
         if not files and key not in self._optional:
+            hint = hint or "; if there may be none, mark the output with optional(...)"
             raise MissingFile(
                 f"task {self._task!r} has not written any file below its output {key!r}{hint}", is_host_fault=False
             )
@@ -719,8 +739,11 @@ class Staging:
         for known, storage in self._storages:
             if known is volume or known == volume:
                 return storage
-        is_shared = self._access is Access.STAMPS and not volume.options
-        storage = _stamp_reader(volume.name, volume.url) if is_shared else Storage(volume, self._access)
+        if self._access is Access.STAMPS and not volume.options:
+            link = run_folders.link_to(folder_of(volume))
+            storage = _stamp_reader(volume.name, volume.url, link)
+        else:
+            storage = Storage(volume, self._access)
         self._storages.append((volume, storage))
         return storage
 
@@ -731,7 +754,7 @@ def inner_tree(names: Sequence[str]) -> str:
 
 
 @lru_cache(maxsize=16)
-def _stamp_reader(name: str, url: str) -> Storage:
+def _stamp_reader(name: str, url: str, _link: object) -> Storage:
     """One for all rows of a split. It only looks at files, and finds none if its folder has gone."""
     return Storage(Volume(name, url), Access.STAMPS)
 

@@ -13,7 +13,7 @@ shows this.
 import errno
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +22,7 @@ from typing import Any
 from meshflow.dependencies.states import status
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Kind
-from meshflow.system import linux
+from meshflow.system import linux, permissions
 from meshflow.volumes.checksums import FileState, stamp_of
 from meshflow.volumes.connection import MODE, StrPath
 from meshflow.volumes.errors import VolumeFailed
@@ -30,6 +30,7 @@ from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import FileStates, size_and_checksum
 from meshflow.volumes.filesystems import put_file
+from meshflow.volumes.keys import trees_of
 
 _MAX_SINGLE_SYNCS = 32
 """For more outputs of a step, their whole disk is synced once."""
@@ -162,6 +163,26 @@ class Uploads(FileStates):
             with self._translate_errors(f"written to for {ref.key!r}"), suppress(FileNotFoundError):
                 self._fs.rm_file(self._path(ref.key))
 
+    def remove_others(self, tree: str, kept: Collection[str]) -> None:
+        """Move the files below a directory to the old versions, except those with these keys. Raises as `publish`."""
+        others = sorted({*self.keys_below(tree)} - {*kept})
+        for key in others:
+            if (sha256 := self.checksum(key)) is not None:
+                self._confirm_attempt()
+                with self._translate_errors(f"written to for {key!r}"), suppress(FileNotFoundError):
+                    self._archive(self._path(key), sha256)
+                    self._fs.rm_file(self._path(key))
+        self.remove_empty([each for key in others for each in trees_of(key) if each.startswith(tree)])
+
+    def remove_empty(self, trees: Sequence[str]) -> None:
+        """Remove those of these directories of a folder volume that are empty."""
+        for tree in sorted({*trees}, reverse=True) if self._is_local else ():
+            with suppress(OSError):
+                os.rmdir(self._path(tree))
+
+    def _confirm_attempt(self) -> None:
+        fence.wait()
+
     def _may_exist(self, path: str) -> bool:
         """False for most outputs on a folder, which tells this much faster than by an error."""
         return not self._is_local or self._fs.exists(path)
@@ -198,10 +219,13 @@ class Uploads(FileStates):
     def _put_in_place(self, draft: Draft) -> None:
         ref, path = draft.ref, self._path(draft.ref.key)
         if self._may_exist(path) and (sha256 := self.checksum(ref.key)) is not None:
-            fence.wait()
-            self._archive(path, sha256)
+            self._confirm_attempt()
+            if sha256 != ref.sha256 or not self._is_local:
+                self._archive(path, sha256)
         else:
             self._make_folder(path)
+        if self._is_local:
+            permissions.inherit(draft.path, os.path.dirname(path))
         mark = self._mark(draft.path)
         try:
             self._fs.mv(draft.path, path)

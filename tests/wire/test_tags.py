@@ -41,7 +41,7 @@ FROZEN = """
     34 BlobAt, 35 Wanted, 36 Booked, 37 BlobsNeeded, 38 Relayed,
     40 Finished, 41 Output, 42 Returned, 43 Attempt, 44 Input, 45 FlatJob, 46 Member, 47 News, 48 Verdict,
     49 Completed, 50 Want, 51 Forfeited, 52 AskFit, 53 FitAnswer, 54 AskVitals, 55 Vitals,
-    58 AskInspection, 59 Inspected,
+    56 AskFolder, 57 FolderAnswer, 58 AskInspection, 59 Inspected,
     60 Claimed, 61 TaskStarted, 62 TaskEnded, 63 StopAsked, 64 DagStarted, 65 DagEnded, 66 RunEnded, 67 Noted, 68 Batch,
     69 RunRecord, 70 Value, 71 TasksQueued,
     72 DagRefused, 73 ValuesLost, 74 PackStarted, 75 PackEnded, 76 Schedule, 77 Usage, 78 OpenCalls,
@@ -57,7 +57,7 @@ FROZEN = """
     AskTogether, 129 Follow, 130 Followed, 131 ShardData, 132 Ask, 133 Answers, 134 AnswerForShards, 135 Delivered,
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,
     141 CreateDocument, 142 ReplicaOffer, 143 Replica,
-    160 ErrorInfo, 161 Note, 162 OutcomeFacts,
+    160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder,
 170 PutFile, 171 FindFile
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""

@@ -1,5 +1,7 @@
 """`meshflow files`: the files that the steps of a run have made."""
 
+from pathlib import Path
+
 import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
@@ -11,12 +13,17 @@ from meshflow.views.references import LAST
 
 @command("files")
 @click.argument("run", default=LAST, shell_complete=runs)
+@click.option("--to", metavar="FOLDER", help="Copy the files into this folder of this computer.")
 @output_option
 @mesh_options
-def files(run: str, output: str) -> None:
+def files(run: str, to: str | None, output: str) -> None:
     """List the files that the steps of RUN have made on volumes, with their places and sizes."""
     with open_reader() as client:
         found = client.run(run).files()
+        if to is not None:
+            from meshflow.session.runs.file_copies import copy_files
+
+            hint(f"copied {copy_files([each.file for each in found], Path(to).expanduser())} of the files to {to}")
     places = [f"{each.file.volume.url.rstrip('/')}/{each.file.key}" for each in found]
     if output == "json":
         items = [

@@ -3,7 +3,7 @@
 import gc
 import os
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -88,7 +88,11 @@ def run(
     load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more])
     load = partial(load, queue=queue, environment=environment, may_connect=is_remote)
     if dry_run or adopt:
-        show_plan(load(load_config()), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        from meshflow.client.planned_folders import folders_of_mesh
+
+        submission = load(config := load_config())
+        with folders_of_mesh(submission, config) if is_remote else nullcontext():
+            show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     with ExitStack() as opened, ExitStack() as locks:
         if is_remote:

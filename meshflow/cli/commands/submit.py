@@ -82,9 +82,10 @@ def submit(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
     if dry_run or adopt:
-        if config.settings.mesh.is_over_ssh:
-            hint("note: this looks at the files of this computer, which may not be those of the nodes")
-        show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        from meshflow.client.planned_folders import folders_of_mesh
+
+        with folders_of_mesh(submission, config):
+            show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
         return
     with open_client(config) as client:
         began_at = time.time()

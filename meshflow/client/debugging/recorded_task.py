@@ -27,6 +27,7 @@ from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
+from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.outcomes import Outcome
@@ -135,6 +136,7 @@ class Caller(NamedTuple):
     """Reads from the store."""
     fetch_data: Fetch
     """Large data of its code and arguments."""
+    folder_ticket: Callable[[BoundFolder], Ticket]
 
 
 @dataclass(frozen=True)
@@ -191,7 +193,7 @@ class RecordedDag:
         self._definition = wire.decode(DagDefinition, stored)
         self._edited: Submission | None = None
         self._earlier: dict[RunId, RunView] = {}
-        self.caller = Caller(tell, self._client.ask, self._fetch_data)
+        self.caller = Caller(tell, self._client.ask, self._fetch_data, self._client._folder_ticket)
 
     def task(self, place: int, *, same_code: bool) -> RecordedTask:
         """The task that is to be debugged, without its large inputs. Raises as `RunHandle.debug`."""
@@ -259,7 +261,11 @@ class RecordedDag:
             raise NotFound(f"the inputs of task {name!r} were lost with a node; retry the run first") from None
         fields: dict[str, Any] = {"name": name, "queue": shape.queue, "payload": shape.payload, "inputs": inputs}
         fields |= {"attempt": Attempt(self.view.run, place, 1, 1), "workflow": self.run.record.workflow}
-        fields |= {"profile": fold.profile_of(shape), "needs": fold.needs.of(place, shape)}
+        fields |= {
+            "profile": fold.profile_of(shape),
+            "needs": fold.needs.of(place, shape),
+            "folders": fold.spec.folders,
+        }
         if mapped := fold.mapped_name(place):
             return InstanceJob(**fields, mapped=mapped)
         record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.view.run))

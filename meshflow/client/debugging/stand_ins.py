@@ -115,6 +115,7 @@ class LocalStaging(Staging):
     def prepare(self, files: StepFiles, scripts: Collection[str] = ()) -> Path:
         """Returns the folder in which the step works. Raises as `Staging.folder`."""
         self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
+        self.owned = self._step._owned_trees(files)
         self._working_folder.make("")
         try:
             self._prepare(files.inputs, files.outputs, str(self.top), scripts)

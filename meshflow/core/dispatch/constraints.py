@@ -1,12 +1,12 @@
 """Placement: the one record that says where a job may run, and the one function that matches it to nodes.
 
-*Requirements* (queue, pool, lifetime, resources) exclude a node for good: a job that no node satisfies waits.
-*Preferences* (health, packages, hosts to avoid) choose the best of the remaining nodes, so they leave at least one.
+*Requirements* (queue, pool, lifetime, resources, folders) exclude a node: a job that no node satisfies waits.
+*Preferences* (version, health, packages, hosts to avoid) choose among the remaining nodes, and leave at least one.
 The exception is a better node that is being restarted, for which the job waits a limited time (`fits.py`).
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -64,6 +64,15 @@ class Constraints(NamedTuple):
     """Where this very job has failed."""
     exclusions: Exclusions | None = None
     """Where other jobs of its kind fail; None: nowhere so far."""
+    folders: tuple[tuple[str, str], ...] = ()
+    """For each folder of its run: the serving host, and the folder in words."""
+    without_folders: tuple[NodeId, ...] = ()
+    """The nodes that are known to need these hosts."""
+
+    def unserved_folder(self, members: Iterable[Member]) -> str:
+        """One of the `folders` whose host is down or draining; empty: there is none."""
+        hosts = {each.host for each in members if not (each.is_draining or each.is_keeper or each.is_older)}
+        return next((folder for host, folder in self.folders if host not in hosts), "")
 
     @property
     def queue_option(self) -> str:
@@ -97,6 +106,8 @@ class Match(NamedTuple):
 def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     """Decide which of the living members may run a job."""
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
+    if constraints.without_folders and constraints.unserved_folder(members):
+        mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
     able = [each for each in members if each.id not in mismatches]
 
     def prefer(cost: Callable[[Member], float], mismatch: Mismatch, limit: float = math.inf) -> list[Member]:
@@ -104,6 +115,8 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
         mismatches.update({each.id: mismatch for each in able if cost(each) > best})
         return [each for each in able if each.id not in mismatches]
 
+    if servers := dict(constraints.folders):  # An older node would use whatever its host has at the path.
+        able = prefer(lambda each: each.is_older and each.host not in servers, Mismatch.VERSION)
     harmless = ("", common_ailment(members))  # If most nodes have the same problem, their hosts are not the cause.
     able = prefer(lambda each: each.ailment not in harmless, Mismatch.UNHEALTHY)
     if packages := constraints.packages:

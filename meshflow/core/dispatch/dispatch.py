@@ -37,7 +37,7 @@ from meshflow.protocol.member import Member, Status, common_ailment
 from meshflow.protocol.messages import Offer
 from meshflow.protocol.resources import DURATION, total_of
 from meshflow.protocol.structs import Struct, field
-from meshflow.protocol.waits import PassedOver
+from meshflow.protocol.waits import Mismatch, PassedOver
 
 _MAX_CODES_KNOWN = 4096
 """The number of digests that are remembered for each node. When there are more, all are forgotten and the code is sent
@@ -213,17 +213,19 @@ class Dispatcher:
         return [(each.queue_option, each.needs, count) for each, count in counts if not each.needs_permanent_node]
 
     def passed_over(self) -> dict[RunId, list[PassedOver]]:
-        """By dag run, the nodes that could run waiting jobs, but are worse than other nodes."""
+        """By dag run, the nodes that could run waiting jobs, but are worse than others or lack a folder."""
         found: dict[RunId, list[PassedOver]] = {}
         has_unhealthy = any(member.ailment for member in self.members.values())
         for constraints, jobs in self.lines():
-            if not (has_unhealthy or constraints.packages or constraints.avoided or constraints.exclusions):
+            has_preferences = constraints.packages or constraints.avoided or constraints.exclusions
+            if not (has_unhealthy or has_preferences or constraints.folders):
                 continue
             differences = constraints.packages.differences if constraints.packages else {}
+            folder = constraints.unserved_folder(self.members.values())
             nodes = tuple(
-                (self.name(node), int(mismatch), differences.get(node, ""))
+                (self.name(node), int(mismatch), folder if mismatch is Mismatch.FOLDER else differences.get(node, ""))
                 for node, mismatch in self.match(constraints).mismatches.items()
-                if mismatch.is_preference
+                if mismatch.is_preference or mismatch is Mismatch.FOLDER
             )
             for run, count in jobs.counts.items() if nodes else ():
                 tasks = jobs.tasks_of(run) if count <= _MAX_LISTED else []

@@ -13,6 +13,7 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import ONLY, Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
@@ -126,6 +127,7 @@ class JobFactory:
             "persist": persist,
             "trace": self._trace,
             "forced": run.spec.forced + own,
+            "folders": run.spec.folders,
             "is_resumable": spec.resumes > 0,
         }
 
@@ -145,3 +147,4 @@ class _Fields(TypedDict):
     persist: bool
     trace: str
     forced: tuple[str, ...]
+    folders: tuple[BoundFolder, ...]

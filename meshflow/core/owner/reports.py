@@ -9,6 +9,7 @@ from typing import assert_never
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.blob_tracker import BlobTracker
+from meshflow.core.owner.folder_placement import RETURN_DELAY_S
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.remakes import Recall, Remakes
@@ -80,12 +81,18 @@ class ReportHandler:
             return self._attempts.lose(task, why, is_preempted=True, is_excused=True)
         if report.state is State.FAILED and stop is Stop.NONE and self._hand_back(sender, report):
             return self._returned(sender, Returned(attempt))
+        if report.state is State.QUEUED and read_outcome(report).cause is Cause.FOLDER_UNAVAILABLE:
+            if self._placement.lacks_folder(task, sender):
+                self._scheduler.requeue_all()
+            return self._returned(sender, Returned(attempt), now + RETURN_DELAY_S)
         if not self._attempts.remove(task):  # The result of the previous task in the chain is invalid.
             return [Emit(ResultDiscarded(*attempt, sender))]
         if is_declined(report):
             return self._declined(report)
         if report.files:
             self._blobs.files.note(sender, report.files)
+            if self._placement.folders:
+                self._placement.folders.note_files(task, sender, sum(report.files.values()))
         self._blobs.freed = sender
         end = finished_entry(report, self._fold, self._attempts.names.get(sender, sender))
         self._ranking.note_end(end)
@@ -175,10 +182,10 @@ class ReportHandler:
             self._scheduler.record(end, sum(map(len, end.values)))
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
 
-    def _returned(self, sender: NodeId, report: Returned) -> list[Effect]:
+    def _returned(self, sender: NodeId, report: Returned, retry_at: float | None = None) -> list[Effect]:
         if report.lacks_code:
             self._dispatcher.forget_codes(sender)
         if not self._active.is_current(report.attempt, sender) or not self._attempts.remove(report.attempt.task):
             return []
         end, lost_inputs = returned_entry(report.attempt, report.lacks, self._fold, self._attempts.max_losses)
-        return self._attempts.end(end, lost_inputs=lost_inputs)
+        return self._attempts.end(end, retry_at, lost_inputs)

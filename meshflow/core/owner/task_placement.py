@@ -6,6 +6,7 @@ from meshflow.core.dispatch.constraints import Constraints, requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.host_faults import Blames, Failure, History, HostFaults
+from meshflow.core.owner.folder_placement import FolderPlacement
 from meshflow.core.owner.probes import Probes
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.durations import kind_of_name
@@ -21,12 +22,15 @@ class TaskPlacement:
         self.fits = Fits(run, dispatcher)
         self.faults = HostFaults(dispatcher, "task", self._nodes_running, blames)
         self.probes = Probes(fold, dispatcher)
+        self.folders = FolderPlacement(fold, dispatcher) if fold.spec.folders else None
         self._fold, self._dispatcher = fold, dispatcher
         self._histories: dict[int, History] = {}
 
     @property
     def differs_by_task(self) -> bool:
         """Whether tasks with equal options may have different constraints."""
+        if self.folders and self.folders.has_returns:
+            return True
         return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.revision)
 
     def signature(self, task: int) -> object:
@@ -54,7 +58,7 @@ class TaskPlacement:
         found, spec = self._requirements(task), self._fold.tasks.shapes[task]
         if self.fits.revision:
             found = found._replace(packages=self.fits.packages(self._fold.profile_of(spec), spec.payload))
-        return found
+        return self.folders.constrain(found, task, self._kind(task)) if self.folders else found
 
     def candidates(self, task: int) -> list[NodeId]:
         """The healthy nodes that could make a further attempt at a task."""
@@ -66,6 +70,10 @@ class TaskPlacement:
         """A node could not load the code of a task. Returns whether another node is left to try."""
         spec = self._fold.tasks.shapes[task]
         return self.fits.hand_back(node, self._requirements(task), spec.payload, summary, self._fold.profile_of(spec))
+
+    def lacks_folder(self, task: int, node: NodeId) -> bool:
+        """A node has returned a task, because its folder is not served. Returns whether constraints have changed."""
+        return self.folders is not None and self.folders.note_returned(self._kind(task), node)
 
     # --- faults of hosts ---
 

@@ -54,7 +54,8 @@ class TaskQueueing:
             tasks = [task for task in tasks if task not in first]
         signature = self._placement.signature if self._placement.differs_by_task else fold.tasks.shapes.__getitem__
         positions: dict[_Position, list[int]] = {}
-        for group in packs(tasks, self._position if self._blobs.has_homes else signature, len(tasks)):
+        has_homes = self._blobs.has_homes or (self._placement.folders and self._placement.folders.is_served)
+        for group in packs(tasks, self._position if has_homes else signature, len(tasks)):
             positions.setdefault(self._position(group[0]), []).extend(group)
         for position, group in positions.items():
             may_plan = self._dispatcher.has_hosts and fold.spec.edges and not position.home_bytes
@@ -81,6 +82,8 @@ class TaskQueueing:
         spec = self._fold.tasks.shapes[task]
         priority = self._fold.spec.priority + spec.priority + self._placement.probes.is_due(task)
         home = self._blobs.home(task, len(self._dispatcher.match(requirements(spec.queue)).nodes))
+        if spec.files and (folders := self._placement.folders) and folders.is_served:
+            home = max(folders.home(task), home if self._fold.held else (NO_NODE, 0), key=lambda each: each[1])
         return _Position(self._placement.constraints(task), priority, *home)
 
     def _plan(self, tasks: Sequence[int], position: _Position) -> Sequence[int]:

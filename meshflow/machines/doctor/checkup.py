@@ -325,7 +325,7 @@ class Checkup:
             assert site.facts is not None
             marks = tuple(mark for folder, mark in all_marks if folder in site.facts.folders)
             sent_at = time.time()
-            site.contacts = contacts = self._ask(site, AskContacts(self._targets_of(site), marks), Contacts)
+            site.contacts = contacts = self._ask(site, AskContacts(self._targets_of(site), marks, identities), Contacts)
             site.clock = site.clock or (contacts.ended_at - time.time(), contacts.began_at - sent_at)
             site.failures, site.chosen = contacts.failures, contacts.chosen
 
@@ -333,6 +333,7 @@ class Checkup:
         described = [site for site in self._sites if site.facts]
         folders = [each for site in described if site.facts for each in site.facts.folders.items()]
         all_marks = [(path, folder.mark) for path, folder in folders if folder.mark]
+        identities = {folder.mark: folder.identity for _, folder in folders if folder.identity}
         self._each(described, connect, inspector.CONTACTS_S + ports.ANSWER_S)
 
     def _ask(self, site: Site, request: AskFacts | AskContacts, kind: type[T]) -> T:
@@ -436,7 +437,8 @@ def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
     if not (definition := _ask(mesh, GetBlob(workflow_of(dag.run), f"dag/{dag_run_name(dag.run).rpartition(':')[0]}"))):
         return
     table = TaskTable()
-    table.define(wire.decode(DagDefinition, definition).spec)
+    table.define(spec := wire.decode(DagDefinition, definition).spec)
+    served = {"", *(each.path for each in spec.folders if each.identity.is_local)}  # They need not be shared.
     for row in table.read(entries):
         if not row.dependencies:
             continue
@@ -444,7 +446,7 @@ def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
         for each in decode(row.dependencies).dependencies:
             if each.kind is Kind.PACKAGE and not each.detail:
                 yield Use(dag.workflow, task.queue, task.needs, module=each.name)
-            elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)):
+            elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)).rstrip("/") not in served:
                 yield Use(dag.workflow, task.queue, task.needs, folder=folder)
 
 

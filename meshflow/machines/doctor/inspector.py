@@ -50,7 +50,7 @@ from meshflow.protocol.inspection import (
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.session.connection.mesh import Dial
 from meshflow.sources import distributions
-from meshflow.system import host_resources, out_of_memory
+from meshflow.system import folder_identity, host_resources, out_of_memory
 from meshflow.system.file_systems import is_in_memory, network_file_system
 from meshflow.system.time_limit import results_within
 from meshflow.version import __version__
@@ -142,7 +142,9 @@ class Inspector:
                 tries[target.id, Port.REPLICA] = partial(ports.try_port, target, Port.REPLICA)
         tried = results_within(ports.LIMIT_S, tries)
         failures = (tried.get(key, Failure(*key, Cause.SILENT)) for key in tries)
-        seen = results_within(_DISK_S, {mark: partial(os.path.exists, mark) for mark in ask.marks})
+        looks = {mark: partial(os.path.exists, mark) for mark in ask.marks}
+        looks |= {mark: partial(folder_identity.sees, each) for mark, each in ask.identities.items() if mark in looks}
+        seen = results_within(_DISK_S, looks)
         addresses = {node: target.address for node, target in chosen.items()}
         return Contacts(tuple(filter(None, failures)), tuple(filter(seen.get, seen)), began_at, time.time(), addresses)
 
@@ -155,12 +157,11 @@ class Inspector:
             os.scandir(folder).close()
         except OSError as error:
             return Folder(problem=str(error.strerror).lower(), exists=not isinstance(error, FileNotFoundError))
-        reserved = os.path.join(folder, _RESERVED)
-        for place in (reserved, folder):
-            self._marks.append(mark := os.path.join(place, f".meshflow-doctor-{os.urandom(8).hex()}"))
-            with suppress(OSError):
-                os.close(os.open(mark, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
-                return Folder(mark)
+        for place in (_RESERVED, "") if os.path.isdir(os.path.join(folder, _RESERVED)) else ("",):
+            marker = os.path.join(place, f".meshflow-doctor-{os.urandom(8).hex()}")
+            self._marks.append(mark := os.path.join(folder, marker))
+            if (identity := folder_identity.identify(folder, marker)) and identity.marker:
+                return Folder(mark, identity=identity)
         return Folder()
 
     def _listen(self, toward: tuple[str, ...]) -> str:

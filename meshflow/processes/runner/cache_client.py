@@ -36,6 +36,7 @@ from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
 from meshflow.values.cached_parts import read_parts, write_parts
+from meshflow.volumes import run_folders
 
 _KEY_KINDS = (Kind.INPUT, Kind.INPUTS)
 """The key of a step has its input files."""
@@ -183,6 +184,7 @@ def view_of(client: TaskClient, job: DagJob, task: BaseTask, read: Callable[[str
     run = workflow_of(job.attempt.run)
     read = read or (lambda key: client.ask(GetField(run, "data", key)))
     view = own_view(CodeVersion.active())._replace(is_traced=task._is_traced(job.forced))
+    view = run_folders.active.view(view) if run_folders.active else view
     return view._replace(document=lambda each: dependencies.get_dependency(each.name, read(each.name)).state)
 
 

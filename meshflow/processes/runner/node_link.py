@@ -136,9 +136,9 @@ class NodeLink:
             fence.run = frame.job.attempt.run if isinstance(frame.job, DagJob) else None
             yield frame, _memory_files(frame, packet[2]) if packet[2] else {}
 
-    def has_task(self) -> bool:
-        """Whether another task waits for this process."""
-        return bool(select.select([self._jobs], [], [], 0)[0])
+    def has_task(self, wait_s: float = 0.0) -> bool:
+        """Whether another task waits for this process, or arrives within this time."""
+        return bool(select.select([self._jobs], [], [], wait_s)[0])
 
     def complete(self, value: bytes, started_at: float, ended_at: float) -> None:
         """Note that the running task of a pack completed; the next one begins with `begin`, or `flush_results`
@@ -247,6 +247,13 @@ class NodeLink:
             peer = handover.accept(listener)
         received = None if peer is None else handover.receive(peer)
         return None if received is None else received[1]
+
+    def ask_node(self, action: str, arguments: dict[str, object]) -> Answer:
+        """The answer of the node to a request for the running task. Raises as `ask`, also if the node refuses."""
+        reply = self.ask(self._number, SignalRequest, action, wire.encode_value(arguments), None)
+        if reply.error:
+            raise RequestFailed(reply.error)
+        return reply.answers[0]
 
     def _confirm(self) -> None:
         """Wait for the answer to `CONFIRM`. A fork cannot ask."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:  # The other Python may not have its packages yet.
     from meshflow.protocol.profile import Interpreter
 
 _LINKED = (
-    *("cloudpickle", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "redis"),
+    *("cloudpickle", "cryptography", "msgpack", "msgspec", "networkx", "pyyaml", "pyzmq", "redis"),
     *("fsspec", "s3fs", "paramiko", "nbclient", "ipykernel", "joblib", "dask"),
 )
 

@@ -48,7 +48,7 @@ from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.runner import cache_client, calls, exit, grant, limited, termination
+from meshflow.processes.runner import cache_client, calls, exit, grant, limited, task_folders, termination
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.failures import failure_outcome, format_message
@@ -87,6 +87,7 @@ from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.temporary_files import lacking, made_by
+from meshflow.volumes import run_folders
 from meshflow.volumes.working_folder import spare
 
 if TYPE_CHECKING:
@@ -104,6 +105,8 @@ _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long
 
 _MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())
 """That of a probe."""
+
+_NO_FOLDER = AttemptEnd(State.QUEUED, Outcome(Cause.FOLDER_UNAVAILABLE), b"", None)
 
 _Files = dict[str, MemoryFile]
 """The large values of a job, by the keys of their blobs."""
@@ -232,7 +235,11 @@ class TaskRunner:
                 continue
             self._meter, misfit.began_at = Meter(), time.time()
             self._import_log.profile = misfit.profile = frame.job.profile
+            if (folders := frame.job.folders if isinstance(frame.job, DagJob) else ()) or run_folders.active:
+                task_folders.begin_job(folders, self._link)
             is_last = self._run_job(frame.number, frame.job, files)
+            if folders:
+                task_folders.end_job(self._link)
             del files  # Release large values before the next job.
             if is_last:
                 self._link.wait_for_close()
@@ -428,6 +435,9 @@ class TaskRunner:
 
     def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> AttemptEnd:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
+        if job.folders and not task_folders.can_start(task, self._link):
+            observer.end()
+            return _NO_FOLDER
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             return self._split(task, job, number, files)
         client, data = TaskClient(self._link, number), input_of(job, name, files)
@@ -456,6 +466,8 @@ class TaskRunner:
         del data
         observer.record_versions(() if entry is None else [_python_parts(task)])
         record = observer.end()
+        if job.folders:
+            task_folders.check_absolute_paths(record)
         self._has_signalled = client.has_signalled
         state, outcome = _COMPLETED, PLAIN
         if raised is not None:

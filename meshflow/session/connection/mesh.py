@@ -147,7 +147,7 @@ class Mesh:
         self._link: Link | None = None
         self._address: Destination = ""
         self._number = 0
-        self._upgrade_steps = ""
+        self._upgrade_steps = self._first_host = ""
         self._members: dict[NodeId, Member] = {}
         self._names: dict[str, str] = {}
         self._looked_up: dict[NodeId, None] = {}
@@ -202,6 +202,16 @@ class Mesh:
     def _is_over_ssh(self) -> bool:
         return self._tunnel is not None
 
+    @property
+    def has_chosen_host(self) -> bool:
+        """Whether the user has named the one host through which this client connects."""
+        return self._tunnel is not None or len(self._addresses()) == 1
+
+    def nearest_host(self) -> str:
+        """This host if it has a node; otherwise the host of the first node that has answered."""
+        own = socket.gethostname()
+        return own if self._tunnel is None and any(each.host == own for each in self.living()) else self._first_host
+
     def check_calls(self) -> None:
         """Raises:
         UsageError: no plain calls are made through this connection.
@@ -236,7 +246,7 @@ class Mesh:
             tunnel=self._tunnel,
             advice=self._advice,
         )
-        mesh._is_original, mesh.on_silence = False, self.on_silence
+        mesh._is_original, mesh.on_silence, mesh._first_host = False, self.on_silence, self._first_host
         mesh._members |= self._members
         mesh._names |= self._names
         return mesh
@@ -563,6 +573,7 @@ class Mesh:
         taken = {each.addresses for each in status.members if each.status <= Status.SUSPECT}
         kept = {node: each for node, each in self._members.items() if each.addresses not in taken}
         self._members = kept | {member.id: member for member in (*status.members, status.member)}
+        self._first_host = self._first_host or status.member.host
         self._upgrade_steps = upgrade_steps(status.members)
         self._names |= status.names | {member.id: member.name for member in self._members.values()}
 

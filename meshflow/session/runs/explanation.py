@@ -364,4 +364,6 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
     if status is None:
         return node
     owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits or ()}
+    if folders := dict(status.folder_waits):
+        node = node._replace(folder_waits={name: folders[each] for each, name, _ in status.running if each in folders})
     return node._replace(is_behind=status.is_behind, owned=owned, reports_waits=status.waits is not None)

@@ -99,9 +99,9 @@ def export(value: Any, form: str, file: BinaryIO) -> None:
 
 def copy_file(source: FileRef, file: BinaryIO) -> None:
     """Write the content of a file of a volume."""
-    from meshflow.volumes.storage import Storage  # It needs the extra `volumes`.
+    from meshflow.volumes.file_access import open_file  # It needs the extra `volumes`.
 
-    with Storage(source.volume).opened(source) as opened:
+    with open_file(source) as opened:
         shutil.copyfileobj(opened, file)
 
 

@@ -22,6 +22,7 @@ from meshflow.protocol.pools import Pool, own_queue
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.runs.folders import with_folders
 from meshflow.session.runs.part import Part, restricted
 from meshflow.sources.profiling import digest
 
@@ -63,6 +64,7 @@ def prioritized(submission: Submission, priority: int) -> Submission:
 def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
     """The submission for the place of an earlier one. Raises: as `check_placement`."""
     _warn_of_repeated_limits(submission)
+    submission = with_folders(submission, mesh, spec)
     if spec is None or spec.placement is None:
         return submission
     submission = prioritized(submission, spec.priority)

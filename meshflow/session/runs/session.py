@@ -16,6 +16,7 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId, named_run_id, new_run_id
 from meshflow.moved import former_names
+from meshflow.protocol.folders import BoundFolder, Ticket, folder_sources
 from meshflow.protocol.graph import Placement
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
@@ -90,6 +91,7 @@ class Session:
             self.config = given_config(config)
             mesh.connect()
         self._connections = Connections(mesh)
+        folder_sources.add(self)
         self._reported_queues: set[str] = set()
         if IS_LINUX and not is_given:
             self._end_interrupted_runs(mesh)
@@ -148,6 +150,7 @@ class Session:
 
     def close(self) -> None:
         """Leave the mesh. Runs continue."""
+        folder_sources.discard(self)
         if self._connections is not None:
             self._connections.close()
 
@@ -183,6 +186,7 @@ class Session:
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import save_data
         from meshflow.session.runs.fit_check import warn_of_misfits
+        from meshflow.session.runs.folders import with_folders
         from meshflow.session.runs.part import Part, restricted
         from meshflow.session.runs.placement import check_placement, placed, prioritized, remaking
         from meshflow.session.runs.start_times import start_of
@@ -196,6 +200,7 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
+        submission = with_folders(submission, self.mesh)
         part = Part.of(only, until, again)
         part = self._completed_part(submission, part) if part.only else part
         placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
@@ -225,6 +230,16 @@ class Session:
     def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
         """A `Client` looks at the rows that it asks for."""
         return part
+
+    def _folders_at(self, path: str) -> Iterator[BoundFolder]:
+        from meshflow.session.connection.folder_access import folders_at
+
+        return folders_at(self.mesh, path)
+
+    def _folder_ticket(self, folder: BoundFolder) -> Ticket:
+        from meshflow.session.connection.folder_access import ticket_for
+
+        return ticket_for(self.mesh, folder)
 
     def _submitted_before(self, id: str | None, record: RunRecord, submission: "Submission") -> RunHandle | None:
         from meshflow.session.runs.creation import check_same

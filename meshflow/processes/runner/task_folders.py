@@ -1,0 +1,100 @@
+"""In a task process: the folders of the running job (`volumes/run_folders.py`)."""
+
+import sys
+import time
+from contextlib import suppress
+from functools import partial
+
+from meshflow.errors import MeshflowError
+from meshflow.models.task import BaseTask
+from meshflow.processes.runner.node_link import NodeLink
+from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind, decode
+from meshflow.protocol.folders import OPEN_FOLDER, BoundFolder, Ticket
+from meshflow.protocol.structs import from_line, to_line
+from meshflow.volumes import run_folders
+from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.run_folders import FolderAccess, RunFolders
+
+_REUSE_S = 2.0
+"""Jobs that follow each other share a connection for this time. A draining server waits for its connections."""
+
+
+class _ServerAway(Exception):
+    pass
+
+
+def begin_job(folders: tuple[BoundFolder, ...], node: NodeLink) -> None:
+    """Make the folders of a job the active ones."""
+    if run_folders.active is not None and run_folders.active.folders == folders:
+        run_folders.active.look_again()
+        return
+    if run_folders.active is not None:
+        run_folders.active.close()
+    run_folders.active = RunFolders(folders, FolderAccess(partial(_await_ticket, node))) if folders else None
+
+
+def end_job(node: NodeLink) -> None:
+    """Close the connections, unless the next job may use them."""
+    active = run_folders.active
+    if active is not None and (links := active.links):
+        is_recent = all(time.monotonic() - link.connected_at < _REUSE_S for link in links)
+        if not (is_recent and node.has_task(wait_s=0.05)):
+            active.close()
+
+
+def can_start(task: BaseTask, node: NodeLink) -> bool:
+    """Whether this host sees the folders of a task, or is now connected to their servers.
+
+    Raises:
+        VolumeFailed: a serving host is up, but this host cannot use its folder.
+    """
+    active = run_folders.active
+    if active is None or active.sees_all:
+        return True
+    try:
+        for link in filter(None, [active.link(path) for path, _, _ in task._used_folders()]):
+            link.open(partial(_ticket, node, is_starting=True))
+    except _ServerAway:
+        return False
+    return True
+
+
+def check_absolute_paths(record: bytes) -> None:
+    """A task that names a file of a served folder by its absolute path gets whatever this host has there.
+
+    Raises:
+        VolumeFailed: that was not the file of the run. This is the host's fault, so the task moves on.
+    """
+    active = run_folders.active
+    if active is None or not record or active.sees_all:
+        return
+    for each in filter(_is_certain, decode(record).dependencies):
+        link = active.link_for(each)
+        if link is not None and (each.kind is Kind.APPENDED or link.state_of(each) != each.state):
+            raise VolumeFailed(
+                f"the task has used {each.name} on this host, but the run works in {link.folder}; declare the file in "
+                "inputs= or outputs=, and use its label or a relative path"
+            )
+
+
+def _is_certain(dependency: Dependency) -> bool:
+    """Whether the task has really used a path. A program may differ between hosts, as anywhere else."""
+    is_guess = dependency.detail == POSSIBLE and dependency.state == ABSENT
+    return not is_guess and not dependency.state.endswith(" bytes")
+
+
+def _await_ticket(node: NodeLink, folder: BoundFolder) -> Ticket:
+    with suppress(_ServerAway):
+        return _ticket(node, folder, is_starting=True)
+    print(f"waiting for the folder {folder}", file=sys.stderr, flush=True)
+    return _ticket(node, folder, is_starting=False)
+
+
+def _ticket(node: NodeLink, folder: BoundFolder, *, is_starting: bool) -> Ticket:
+    try:
+        line = node.ask_node(OPEN_FOLDER, {"folder": to_line(folder), "is_starting": is_starting})
+    except MeshflowError as problem:
+        raise VolumeFailed(str(problem)) from None
+    if not isinstance(line, bytes):
+        raise _ServerAway
+    return from_line(line, Ticket)

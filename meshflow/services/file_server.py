@@ -1,0 +1,81 @@
+"""The side process that looks at folders and serves them for its node (`node/file_service.py`).
+
+It reads lines with an asker and an `AskFolder`, and writes a `ServerReport` for each. Each look or connection has a
+thread, so a disk that hangs holds up only its own users.
+"""
+
+import asyncio
+import os
+import socket
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+
+from meshflow.protocol.folders import AskFolder, FolderAnswer, FolderIdentity, ServerReport, Ticket
+from meshflow.protocol.structs import from_line, replace, to_line
+from meshflow.system.folder_identity import MARKER, identify, sees
+from meshflow.values.channel import Channel
+from meshflow.values.ticket_port import TicketPort
+from meshflow.volumes.folder_session import FolderSession
+
+_MAX_LOOKS = 64
+"""The most threads that look at one path. Further requests are dropped, and their senders repeat them."""
+
+
+class FileServer:
+    """Listens at the address `host`, but only while a ticket is valid."""
+
+    def __init__(self, host: str, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop, self._port = loop, TicketPort(host, loop)
+        self._looks = Counter[bytes]()
+        self._connection_count = 0
+
+    def handle(self, asker: str, ask: AskFolder) -> None:
+        """Begin to answer a request."""
+        if self._looks[ask.identity.path] < _MAX_LOOKS:
+            self._looks[ask.identity.path] += 1
+            _in_thread(lambda: self._loop.call_soon_threadsafe(self._answer, asker, ask, _look(ask)))
+
+    def _answer(self, asker: str, ask: AskFolder, answer: FolderAnswer) -> None:
+        self._looks -= Counter([ask.identity.path])
+        if ask.wants_ticket and answer.is_same:
+            try:
+                answer = replace(answer, ticket=Ticket("", *self._port.admit(partial(self._connected, ask.identity))))
+            except OSError as problem:
+                answer = replace(answer, problem=f"it cannot open a port: {problem}")
+        print(to_line(ServerReport(self._connection_count, asker, answer)), flush=True)
+
+    def _connected(self, identity: FolderIdentity, peer: socket.socket, key: bytes) -> None:
+        def serve() -> None:
+            try:
+                FolderSession(Channel(peer, key, is_server=True), identity).serve()
+            finally:
+                self._loop.call_soon_threadsafe(self._count_connections, -1)
+
+        self._count_connections(1)
+        _in_thread(serve)
+
+    def _count_connections(self, change: int) -> None:
+        self._connection_count += change
+        print(to_line(ServerReport(self._connection_count)), flush=True)
+
+
+def _look(ask: AskFolder) -> FolderAnswer:
+    own = None if ask.wants_ticket else identify(os.fsdecode(ask.identity.path), MARKER if ask.may_mark else "")
+    return FolderAnswer(ask.number, sees(ask.identity), own)
+
+
+def _in_thread(function: Callable[[], object]) -> None:
+    threading.Thread(target=function, daemon=True).start()
+
+
+def main() -> None:
+    """Serve until standard input ends. Its first line is the address of the node's host."""
+    loop = asyncio.new_event_loop()
+    server = FileServer(from_line(sys.stdin.readline(), str), loop)
+    _in_thread(loop.run_forever)
+    for line in sys.stdin:
+        loop.call_soon_threadsafe(server.handle, *from_line(line, tuple[str, AskFolder]))
+    os._exit(0)  # Threads may hang.

@@ -1,0 +1,69 @@
+"""How a client reads the folders of other hosts: for the dry run, `debug`, and the files of a run."""
+
+import os
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
+
+from meshflow.errors import MeshflowError
+from meshflow.network.address import Address, parse_address
+from meshflow.protocol.dependencies import Dependency
+from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, Ticket, refusal
+from meshflow.session.connection.inspection import ask, ask_hosts
+from meshflow.session.connection.mesh import Mesh
+from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.run_folders import FolderAccess
+
+_ANSWER_S = 20.0
+_FORWARD_S = 10.0
+"""The time within which a client uses a ticket."""
+_MAX_ASKED = 32
+
+
+def folder_access(mesh: Mesh) -> FolderAccess:
+    """The access through this connection."""
+    return FolderAccess(partial(ticket_for, mesh), partial(_inspect, mesh))
+
+
+def ticket_for(mesh: Mesh, folder: BoundFolder) -> Ticket:
+    """A ticket with an address that this client can reach.
+
+    Raises:
+        VolumeFailed: no node serves the folder now.
+    """
+    problem = f"the folder {folder} cannot be reached, because no node of {folder.server} answers"
+    for member in filter(folder.is_served_by, mesh.living()):
+        with suppress(MeshflowError), closing(mesh.dial(member.destination)) as link:
+            answer = ask(link, lambda number: AskFolder(number, folder.identity, wants_ticket=True), _ANSWER_S)
+            if isinstance(answer, FolderAnswer) and answer.ticket is not None:
+                return _forwarded(mesh, answer.ticket._replace(host=parse_address(link.address).host))
+            if isinstance(answer, FolderAnswer):
+                problem = refusal(folder, answer)
+    raise VolumeFailed(problem)
+
+
+def _forwarded(mesh: Mesh, ticket: Ticket) -> Ticket:
+    if mesh._tunnel is None:
+        return ticket
+    port = mesh._tunnel.forward(str(Address(ticket.host, ticket.port)))
+    timer = threading.Timer(_FORWARD_S, port.close)
+    timer.daemon = True
+    timer.start()
+    address = parse_address(port.address)
+    return ticket._replace(host=address.host, port=address.port)
+
+
+def _inspect(mesh: Mesh, host: str, wanted: Sequence[Dependency]) -> dict[Dependency, str]:
+    return {each: each.state if state is None else state for each, state in ask_hosts(mesh, {host: wanted}).items()}
+
+
+def folders_at(mesh: Mesh, path: str) -> Iterator[BoundFolder]:
+    """The folders that other hosts have at this path, beginning with the nearest host."""
+    nodes = {each.host: each for each in mesh.living() if not each.is_keeper and not each.is_older}
+    nearest = nodes.pop(mesh.nearest_host(), None)
+    unseen = FolderIdentity(os.fsencode(path), "")
+    for group in ([nearest] if nearest else [], [*nodes.values()][:_MAX_ASKED]):
+        for answer in mesh.ask_each(group, lambda _, number: AskFolder(number, unseen)).values():
+            if isinstance(answer, FolderAnswer) and answer.own is not None:
+                yield BoundFolder(answer.own, answer.own.host)

@@ -1,0 +1,211 @@
+"""Binds each folder volume of a submission to one real folder, which all its steps then use (`protocol/folders.py`).
+
+A path means the folder that the submitter sees. There are two exceptions:
+- All steps of the volume are tied to single hosts by their queues or needs, and these hosts have such a folder.
+- No node sees the submitter's folder, as for a laptop. The path then means the folder of the host that the submitter
+  is connected to, or else the only one that the nodes have.
+
+A path that no host has stays unbound, because a task may still create the folder.
+"""
+
+import dataclasses
+import logging
+import os
+import socket
+from collections.abc import Sequence
+from functools import cached_property, partial
+
+from meshflow.core.dispatch.constraints import match, requirements
+from meshflow.errors import UsageError
+from meshflow.packing.folder_uses import FolderUse
+from meshflow.packing.submission import Submission
+from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity
+from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
+from meshflow.session.connection.mesh import Mesh
+from meshflow.system.platforms import IS_LINUX
+from meshflow.system.time_limit import results_within
+
+_MAX_ASKED = 32
+_DISK_S = 30.0
+
+_log = logging.getLogger(__name__)
+
+
+def with_folders(
+    submission: Submission, mesh: Mesh, earlier: WorkflowSpec | None = None, *, is_dry: bool = False
+) -> Submission:
+    """The submission with its folders. `earlier` is the run or schedule that it continues, possibly on another host.
+    `is_dry`: nothing is written.
+
+    Raises:
+        UsageError: only this computer has a folder and has no node, or it is unclear which host's folder is meant.
+    """
+    by_path: dict[str, list[FolderUse]] = {}
+    for use in submission.folder_uses:
+        by_path.setdefault(use.path, []).append(use)
+    is_packed_by_task = earlier is not None and bool(earlier.origin_host and (earlier.loader or earlier.flow))
+    origin = earlier.origin_host if earlier and is_packed_by_task else mesh.nearest_host()
+    before = {folder.path: folder for folder in (earlier.folders if earlier else ())}
+    if by_path and not mesh.is_offline:
+        mesh._request_status()  # Nodes may have come and gone.
+    folders = []
+    for path, uses in by_path.items():
+        is_project = submission.source.startswith(f"{path}/")
+        search = _Search(mesh, path, uses, origin, is_project=is_project, is_dry=is_dry)
+        if path in before:
+            folders.append(search.renewed(before[path]))
+        elif folder := search.folder(is_submitter=not is_packed_by_task):
+            folders.append(folder)
+    dags = {name: replace(dag, spec=replace(dag.spec, folders=(*folders,))) for name, dag in submission.dags.items()}
+    spec = replace(submission.spec, folders=(*folders,), origin_host=origin)
+    return dataclasses.replace(submission, spec=spec, dags=dags)
+
+
+class _Search:
+    """The search for the folder at one path. `origin` is the host of the submitter, or the one it is connected to."""
+
+    def __init__(
+        self, mesh: Mesh, path: str, uses: Sequence[FolderUse], origin: str, *, is_project: bool, is_dry: bool
+    ) -> None:
+        self._mesh, self._path, self._uses, self._origin, self._is_project = mesh, path, uses, origin, is_project
+        self._may_mark = not is_dry and any(use.writes for use in uses)
+        self._nodes = [each for each in mesh.living() if not each.is_keeper]
+        self._unseen = FolderIdentity(os.fsencode(path), origin)
+
+    def folder(self, *, is_submitter: bool) -> BoundFolder | None:
+        """The folder for a first run; None: the path stays unbound."""
+        if not is_submitter and not self._nodes_on(self._origin):
+            own = self._identify_here()  # A copy on this host must not stand in for the folder of the origin.
+            return BoundFolder(self._unseen if own is None or own.is_local else own, self._origin)
+        own = self._identify_here() if is_submitter else self._identify_on(self._origin)
+        has_node = own is not None and (self._is_here(self._origin) or not is_submitter)
+        if own is not None and has_node and (self._is_project or self._tied_hosts in ([], [self._origin])):
+            return BoundFolder(own, self._origin)
+        answers = self._ask(self._candidates(), own)
+        seeing = [host for host, answer in answers.items() if own and answer.is_same]
+        found = {host: answer.own for host, answer in answers.items() if answer.own and not self._is_bare(answer, own)}
+        if self._tied_hosts and found.keys() >= {*self._tied_hosts} and not {*self._tied_hosts} <= {*seeing}:
+            return self._bind_to(self._tied_hosts[0], own) if len(self._tied_hosts) == 1 else None
+        if own is not None and (has_node or seeing):
+            return BoundFolder(own, self._origin if has_node else seeing[0])
+        if found:
+            return self._bind_to(self._choose(found), own)
+        is_certain = answers.keys() >= {each.host for each in self._candidates(with_older=True)}
+        if own is not None and own.is_local and is_certain and self._has_all_nodes and self._is_declared:
+            raise UsageError(
+                f"the folder {self._path} is only on this computer, which has no node to serve it; copy the folder to "
+                f"{self._origin} and submit there, or name a folder of {self._origin} in Volume(...); or work on this "
+                "computer: meshflow run, or meshflow up with the other hosts"
+            )
+        return None
+
+    def renewed(self, earlier: BoundFolder) -> BoundFolder:
+        """The folder of an earlier run. The user may have replaced the folder, but an empty mount point is no
+        replacement. A laptop may have another name by now."""
+        before = earlier.identity
+        if not self._nodes_on(earlier.server):
+            own = self._identify_here() if self._nodes_on(socket.gethostname()) else None
+            is_renamed = own and (own.device, own.inode) == (before.device, before.inode) and self._has_token(before)
+            return BoundFolder(own, own.host) if own and is_renamed else earlier
+        now = self._identify_on(earlier.server)
+        is_unmounted = now is None or (now.is_empty and before.boot and now.device != before.device)
+        return earlier if now is None or is_unmounted else BoundFolder(now, earlier.server)
+
+    @staticmethod
+    def _has_token(identity: FolderIdentity) -> bool:
+        from meshflow.system.folder_identity import sees
+
+        return sees(replace(identity, host=socket.gethostname()))
+
+    # --- the steps ---
+
+    @cached_property
+    def _able_nodes(self) -> list[list[Member]]:
+        """For each use, the nodes that may run its tasks."""
+        uses = [use for use in self._uses if not use.is_builtin] or self._uses
+        matches = [match(requirements(use.queue, use.needs), self._nodes).mismatches for use in uses]
+        return [[node for node in self._nodes if node.id not in m or m[node.id].is_preference] for m in matches]
+
+    @cached_property
+    def _tied_hosts(self) -> list[str]:
+        """The hosts of the steps, if each step can run on only one; otherwise none."""
+        hosts = [{node.host if not node.is_guest else "" for node in nodes} for nodes in self._able_nodes]
+        is_tied = all(len(each) == 1 and "" not in each for each in hosts)
+        return sorted(set().union(*hosts)) if is_tied else []
+
+    @property
+    def _has_all_nodes(self) -> bool:
+        """False: a node that is still to come may have the folder."""
+        return all(self._able_nodes)
+
+    @property
+    def _is_declared(self) -> bool:
+        return any(use.reads or use.writes for use in self._uses)
+
+    def _is_bare(self, answer: FolderAnswer, own: FolderIdentity | None) -> bool:
+        """Whether a node has only an empty folder in place of the submitter's data."""
+        needs_data = self._is_project or any(use.reads for use in self._uses)
+        return bool(needs_data and answer.own and answer.own.is_empty and own and not own.is_empty)
+
+    # --- the hosts ---
+
+    def _choose(self, found: dict[str, FolderIdentity]) -> str:
+        """The host whose folder is meant. An empty folder beside full ones is probably a mount point."""
+        hosts = [host for host, identity in found.items() if not identity.is_empty] or [*found]
+        if len(hosts) == 1 or not self._may_mark or (hosts[0] == self._origin and self._mesh.has_chosen_host):
+            return hosts[0]
+        answers = self._ask([self._nodes_on(host)[0] for host in hosts], self._identify_on(hosts[0]))
+        if others := [host for host, answer in answers.items() if not answer.is_same]:
+            raise UsageError(
+                f"{hosts[0]} and {others[0]} have different folders at {self._path}; submit on the host whose folder "
+                f"is meant, or connect to that host: --connect ssh://{hosts[0]}"
+            )
+        return hosts[0]
+
+    def _bind_to(self, host: str, own: FolderIdentity | None) -> BoundFolder | None:
+        identity = self._identify_on(host)
+        if identity is not None and own is not None and not own.is_empty:
+            _log.warning("the run uses the files in %s on %s, not those on %s", self._path, host, own.host)
+        return identity and BoundFolder(identity, host)
+
+    def _nodes_on(self, host: str) -> list[Member]:
+        return [each for each in self._nodes if each.host == host]
+
+    def _is_here(self, host: str) -> bool:
+        return host == socket.gethostname() and not self._mesh._is_over_ssh
+
+    def _candidates(self, *, with_older: bool = False) -> list[Member]:
+        """One node of each host, the most likely hosts first."""
+        nodes = {each.host: each for each in self._nodes if with_older or not each.is_older}.values()
+        first = (self._origin, *self._tied_hosts)
+        ordered = sorted(
+            nodes, key=lambda each: (each.host != first[0], each.host not in first, each.is_guest, each.host)
+        )
+        return ordered[:_MAX_ASKED]
+
+    def _ask(
+        self, nodes: Sequence[Member], own: FolderIdentity | None, *, marks: bool = False
+    ) -> dict[str, FolderAnswer]:
+        answers = self._mesh.ask_each(nodes, lambda _, number: AskFolder(number, own or self._unseen, may_mark=marks))
+        found = {each.host: answers.get(each.id) for each in nodes}
+        return {host: each for host, each in found.items() if isinstance(each, FolderAnswer) and not each.problem}
+
+    def _identify_on(self, host: str) -> FolderIdentity | None:
+        if self._is_here(host) and (own := self._identify_here()):
+            return own
+        nodes = [each for each in self._nodes_on(host) if not each.is_older][:1]
+        answer = self._ask(nodes, None, marks=self._may_mark).get(host)
+        return answer.own if answer else replace(self._unseen, host=host) if nodes else None
+
+    def _identify_here(self) -> FolderIdentity | None:
+        if not IS_LINUX:  # No node sees the disks of such a computer.
+            is_there = os.path.isdir(self._path)
+            return FolderIdentity(self._unseen.path, socket.gethostname(), boot="unknown") if is_there else None
+        from meshflow.system.folder_identity import MARKER, identify
+
+        found = results_within(_DISK_S, {0: partial(identify, self._path, MARKER if self._may_mark else "")})
+        if not found:
+            raise UsageError(f"the disk of the folder {self._path} does not answer within {_DISK_S:g} s")
+        return found[0]

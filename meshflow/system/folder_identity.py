@@ -1,0 +1,121 @@
+"""Whether two hosts see the very same folder. Runs and `meshflow doctor` use this one check.
+
+One host appends a new random token to a marker file, and the others look for the token. An earlier copy of the folder
+has the marker file, but not the token. A later copy has both, but is on a disk of its own host, under another inode.
+A folder that must not be written is compared by its inode alone.
+
+Invariant: in doubt, two folders differ. The mesh then serves the right folder, which only costs time.
+"""
+
+import os
+import socket
+import stat
+from contextlib import suppress
+from functools import cache
+
+from meshflow.protocol.folders import FolderIdentity
+from meshflow.protocol.structs import replace
+from meshflow.system import control_groups, file_systems
+
+MARKER = ".meshflow/identity"
+
+_TOKEN_BYTES = 8
+
+_INODE_MASK = 2**63 - 1
+"""Messages have signed numbers."""
+
+_MAX_ROOT_INODE = 1024
+"""The top folders of different disks have the same small inode numbers."""
+
+
+def identify(folder: str, marker: str = "") -> FolderIdentity | None:
+    """The identity of a folder of this host; None: there is no such folder. If possible, a token is appended to the
+    file `marker` in the folder."""
+    try:
+        found = os.stat(f"{folder}/")
+    except (OSError, ValueError):
+        return None
+    identity = FolderIdentity(
+        path=os.fsencode(folder),
+        host=socket.gethostname(),
+        boot=_boot(),
+        mount_namespace=_mount_namespace(),
+        device=found.st_dev,
+        inode=found.st_ino & _INODE_MASK,
+        changed_ns=found.st_ctime_ns,
+        is_local=file_systems.is_local(f"{folder}/"),
+        is_empty=_is_empty(folder),
+    )
+    if marker:
+        token = os.urandom(_TOKEN_BYTES)
+        with suppress(OSError):
+            offset = _append(f"{folder}/{marker}", token, stat.S_IMODE(found.st_mode))
+            return replace(identity, marker=marker, offset=offset, token=token)
+    return identity
+
+
+def sees(identity: FolderIdentity) -> bool:
+    """Whether this process finds the identified folder at its path."""
+    try:
+        found = os.stat(identity.path + b"/")
+    except (OSError, ValueError):
+        return False
+    is_same_inode = found.st_ino & _INODE_MASK == identity.inode
+    is_same_disk = (_boot(), found.st_dev) == (identity.boot, identity.device)
+    if is_same_disk and (is_same_inode or _mount_namespace() == identity.mount_namespace):
+        return True  # On its own host, the user may replace the folder.
+    is_same_host = socket.gethostname() == identity.host
+    if not identity.boot:
+        return is_same_host
+    may_export = is_same_inode and not identity.is_local
+    if file_systems.is_local(os.fsdecode(identity.path)) and not (is_same_host or may_export):
+        return False
+    if identity.marker:
+        return _has_token(identity)
+    return is_same_inode and (
+        is_same_host or found.st_ino > _MAX_ROOT_INODE or found.st_ctime_ns == identity.changed_ns
+    )
+
+
+def _append(path: str, token: bytes, folder_mode: int) -> int:
+    """Returns the offset of the token. Whoever may write to the folder may also append, whatever the umask."""
+    with suppress(OSError):
+        os.mkdir(os.path.dirname(path))
+        os.chmod(os.path.dirname(path), folder_mode | stat.S_IRWXU)
+    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o666)
+    try:
+        offset = -os.write(file, token) + os.lseek(file, 0, os.SEEK_CUR)
+        if not offset:
+            with suppress(OSError):  # Not every file system has permissions.
+                os.fchmod(file, folder_mode & 0o666)
+        os.fdatasync(file)  # After a power cut, the host itself needs the token.
+        return offset
+    finally:
+        os.close(file)
+
+
+def _has_token(identity: FolderIdentity) -> bool:
+    with suppress(OSError, ValueError, OverflowError):
+        file = os.open(identity.path + b"/" + os.fsencode(identity.marker), os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            return os.pread(file, _TOKEN_BYTES, identity.offset) == identity.token
+        finally:
+            os.close(file)
+    return False
+
+
+def _is_empty(folder: str) -> bool:
+    with suppress(OSError), os.scandir(f"{folder}/") as entries:
+        return all(entry.name.startswith(".") for entry in entries)
+    return False
+
+
+@cache
+def _boot() -> str:
+    return control_groups.read("/proc/sys/kernel/random", "boot_id").strip() or socket.gethostname()
+
+
+def _mount_namespace() -> int:
+    with suppress(OSError):
+        return os.stat("/proc/self/ns/mnt").st_ino
+    return 0

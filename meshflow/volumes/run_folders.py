@@ -1,0 +1,126 @@
+"""The folders of the run for which this process works, and the way to the folders that this host does not see.
+
+`Storage` looks here to choose its backend. Tasks, the dry run and `debug` set `active`.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple
+
+from meshflow.dependencies.check import ON_DISK, View
+from meshflow.dependencies.observer import observer
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.folders import BoundFolder, Ticket
+from meshflow.system.platforms import IS_LINUX
+
+if TYPE_CHECKING:
+    from meshflow.volumes.server_link import ServerLink
+
+
+class FolderAccess(NamedTuple):
+    """How a process reaches the hosts of folders."""
+
+    ticket: Callable[[BoundFolder], Ticket]
+    """Raises VolumeFailed."""
+    inspect: Callable[[str, Sequence[Dependency]], Mapping[Dependency, str]] | None = None
+    """For a client: the states of files and variables on a host. A task looks at the programs of its own host."""
+
+
+class RunFolders:
+    """The folders of one run."""
+
+    def __init__(self, folders: Sequence[BoundFolder], access: FolderAccess) -> None:
+        self.folders = folders
+        self._access = access
+        self._by_path = {folder.path: folder for folder in folders}
+        self._links: dict[str, ServerLink | None] = {}
+        self._inspected: dict[Dependency, str] = {}
+
+    def link(self, path: str | None) -> "ServerLink | None":
+        """The link to the server of a folder; None: this host sees the folder, or the run has not bound the path."""
+        if path is None or path not in self._by_path:
+            return None
+        if path not in self._links:
+            with observer.paused():
+                self._links[path] = self._new_link(self._by_path[path])
+        return self._links[path]
+
+    def _new_link(self, folder: BoundFolder) -> "ServerLink | None":
+        if IS_LINUX:
+            from meshflow.system.folder_identity import sees
+
+            if sees(folder.identity):
+                return None
+        from meshflow.volumes.server_link import ServerLink  # It imports the cipher.
+
+        return ServerLink(folder, self._access.ticket)
+
+    @property
+    def sees_all(self) -> bool:
+        """Whether this host needs no server."""
+        return not any(map(self.link, self._by_path))
+
+    def link_for(self, dependency: Dependency) -> "ServerLink | None":
+        """The link to the server that has a file which was used by its absolute path."""
+        if dependency.kind in (*ON_DISK, Kind.APPENDED) and dependency.name.startswith("/"):
+            for path in self._by_path:
+                if f"{dependency.name}/".startswith(f"{path}/") and (link := self.link(path)):
+                    return link
+        return None
+
+    def view(self, view: View, path: str | None = None, wanted: Iterable[Dependency] = ()) -> View:
+        """The view in which served folders have the files of their servers. A client also gets the other `wanted`
+        files and variables from the server of `path`, because tasks do not run on the client."""
+        if self.sees_all:
+            return view
+        if self._access.inspect and (link := self.link(path)):
+            new = [each for each in wanted if _is_of_host(each) and each not in self._inspected]
+            if outside := [each for each in new if not self.link_for(each)]:
+                self._inspected |= self._access.inspect(link.folder.server, outside)
+
+        def look(dependency: Dependency) -> str:
+            if link := self.link_for(dependency):
+                return link.state_of(dependency)
+            return self._inspected[dependency] if dependency in self._inspected else view.state_of(dependency)
+
+        return view._replace(files=look, variables=look)
+
+    def look_again(self) -> None:
+        """Forget which folders this host sees, because a disk may be unmounted between two tasks."""
+        self._links = {path: link for path, link in self._links.items() if link}
+
+    @property
+    def links(self) -> "list[ServerLink]":
+        """The links that were needed so far."""
+        return [link for link in self._links.values() if link]
+
+    def close(self) -> None:
+        """Close all connections."""
+        for link in self.links:
+            link.close()
+        self._links = {}
+
+
+def _is_of_host(dependency: Dependency) -> bool:
+    return dependency.kind is Kind.VARIABLE or (dependency.kind in ON_DISK and dependency.name.startswith("/"))
+
+
+active: RunFolders | None = None
+
+
+def link_to(path: str | None) -> "ServerLink | None":
+    """As `RunFolders.link`, for the active folders."""
+    return None if active is None else active.link(path)
+
+
+@contextmanager
+def using(folders: Sequence[BoundFolder], access: FolderAccess) -> Iterator[None]:
+    """Within the block, these folders are `active`."""
+    global active
+    before, own = active, RunFolders(folders, access)
+    active = own
+    try:
+        yield
+    finally:
+        active = before
+        own.close()

@@ -1,0 +1,196 @@
+"""The backend for a folder that only another host has. Its file server runs the ordinary `Storage` of that folder.
+
+So checksums are computed where the files are, and drafts, old versions and fencing work as on any folder. Only the
+content of inputs and outputs crosses the network, and an input that is in the `file_cache` does not.
+"""
+
+import hashlib
+import os
+from collections.abc import Callable, Collection, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.system.permissions import current_umask
+from meshflow.values.channel import Channel
+from meshflow.volumes import checksums, diversion, file_cache, run_folders
+from meshflow.volumes.checksums import FileState
+from meshflow.volumes.connection import TRIES, Access, StrPath, describe
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.keys import is_outside
+from meshflow.volumes.places import folder_of
+from meshflow.volumes.server_link import ServerLink
+from meshflow.volumes.storage import Draft, Storage
+from meshflow.volumes.volume import Volume
+
+_writable: set[object] = set()
+
+
+class ServedStorage(Storage):
+    """The methods are those of `Storage`. Without a `link`, it is the one of the active run."""
+
+    is_served = is_remote = True
+    _is_local = False
+
+    def __init__(self, volume: Volume, access: Access = Access.FULL, link: ServerLink | None = None) -> None:
+        self._uses_cache = link is None
+        link = link or run_folders.link_to(folder_of(volume))
+        assert link is not None
+        self._volume, self._link, self._top, self._description = volume, link, link.folder.path, describe(volume)
+        self._access = Access.READ if access is Access.FULL and diversion.volume is not None else access
+        self._fs = None
+        self._declared: set[str] = set()
+        self._sources: dict[str, StrPath] = {}
+        """The files of the drafts, by their keys."""
+        self.ignored_links = []
+
+    def _call(self, method: str, *arguments: Any, transfer: Callable[[Channel], object] | None = None) -> Any:
+        request = {"method": method, "arguments": arguments, "volume": self._volume.name, "access": self._access.name}
+        if self._declared and arguments and isinstance(key := arguments[0], str) and is_outside(key):
+            ends = [len(key), *(at + 1 for at, character in enumerate(key) if character == "/")]
+            request["declared"] = [key[:end] for end in ends if key[:end] in self._declared]
+        return self._link.call(dict(request), transfer)
+
+    def declare(self, name: str) -> None:
+        if is_outside(name):
+            self._declared.add(name)
+
+    def _url(self, key: str) -> str:
+        return f"{self._link.folder.server}:{self._top}/{key}"
+
+    # --- looking ---
+
+    def keys_below(self, tree: str) -> list[str]:
+        keys, self.ignored_links = self._call("keys_and_links", tree)
+        return list(keys)
+
+    def names_in(self, folder: str) -> Sequence[str]:
+        return list(self._call("names_in", folder))
+
+    def broken_links_in(self, folder: str) -> list[str] | None:
+        names = self._call("broken_links_in", folder)
+        return None if names is None else list(names)
+
+    def exists(self, key: str) -> bool:
+        return bool(self._call("exists", key))
+
+    def mode(self, key: str) -> int | None:
+        return int(self._call("mode", key))
+
+    def state(self, key: str, earlier: FileState | None = None) -> FileState | None:
+        found = self._call("state", key, earlier)
+        return None if found is None else self._remembered(key, found, earlier)
+
+    def existing_state(self, key: str, earlier: FileState | None = None) -> FileState:
+        return self._remembered(key, self._call("existing_state", key, earlier), earlier)
+
+    def _remembered(self, key: str, fields: Sequence[Any], earlier: FileState | None = None) -> FileState:
+        checksums.remember(self._url(key), state := FileState(*fields))
+        return earlier if earlier is not None and earlier.stamp and earlier == state else state
+
+    def has_size(self, ref: FileRef) -> bool:
+        return bool(self._call("has_size", *_fields(ref)))
+
+    def linked_dependencies(self, key: str) -> list[Dependency]:
+        return [Dependency(Kind(kind), *rest) for kind, *rest in self._call("linked_dependencies", key)]
+
+    def read_note(self, name: str) -> bytes:
+        return str(self._call("read_note", name)).encode("latin-1")
+
+    # --- reading ---
+
+    def fetch(self, key: str, target: StrPath) -> tuple[int, str]:
+        return self._fetch(key, target, lambda: self._call("find_current", key))
+
+    def fetch_version(self, ref: FileRef, target: StrPath) -> None:
+        self._fetch(ref.key, target, lambda: self._call("find_version", *_fields(ref)))
+
+    def _fetch(self, key: str, target: StrPath, find: Callable[[], Any]) -> tuple[int, str]:
+        for _ in range(TRIES):
+            source, fields, properties = find()
+            size, sha256, _ = self._remembered(source, fields)
+            try:
+                if self._copy(source, size, sha256, target):
+                    self._copy_metadata(properties, target)
+                    return size, sha256
+            except OSError as problem:
+                raise self._copy_failure(problem, key) from None
+        raise self._unsteady(key)
+
+    def _copy(self, key: str, size: int, sha256: str, target: StrPath) -> bool:
+        """False: the file on the server has another content by now."""
+        if self._uses_cache:
+            with file_cache.downloading_alone(sha256):
+                if not file_cache.has(sha256, size):
+                    return self._download(key, size, target, cached_as=sha256) == sha256
+            if file_cache.copy(sha256, Path(target)):
+                return True
+        return self._download(key, size, target) == sha256
+
+    def _download(self, key: str, size: int, target: StrPath, cached_as: str = "") -> str:
+        """Returns the checksum of what has arrived."""
+        received = ""
+
+        def receive(channel: Channel) -> None:
+            nonlocal received
+            digest = hashlib.sha256()
+            caching = file_cache.writing(cached_as, size) if cached_as else nullcontext(len)
+            with open(target, "wb") as file, caching as add_to_cache:
+                for piece in channel.pieces():
+                    file.write(piece)
+                    add_to_cache(piece)
+                    digest.update(piece)
+            received = digest.hexdigest()
+
+        self._call("send_file", key, transfer=receive)
+        return received
+
+    # --- writing ---
+
+    def check_writable(self) -> None:
+        if self._link.folder not in _writable:
+            self._call("check_writable")
+            _writable.add(self._link.folder)
+
+    def write_note(self, name: str, data: bytes) -> None:
+        self._call("write_note", name, data.decode("latin-1"))
+
+    def _has_file(self, ref: FileRef) -> bool:
+        return bool(self._call("has_file", *_fields(ref)))
+
+    def _copy_to_draft(self, source: StrPath, ref: FileRef) -> Draft:
+        def send(channel: Channel) -> None:
+            with open(source, "rb", buffering=0) as file:
+                channel.send_pieces(file)
+            channel.end_pieces()
+
+        self._sources[ref.key], changed_ns = source, os.stat(source).st_mtime_ns
+        return Draft(ref, self._call("receive_draft", _fields(ref), changed_ns, current_umask(), transfer=send))
+
+    def publish_all(self, drafts: Sequence[Draft]) -> None:
+        while (states := self._call("publish_all", [(_fields(each.ref), each.path) for each in drafts])) is None:
+            with self._translate_errors("written to"):  # The drafts were lost with their connection.
+                drafts = [self._copy_to_draft(self._sources[d.ref.key], d.ref) if d.path else d for d in drafts]
+        for draft, state in zip(drafts, states, strict=True):
+            self._remembered(draft.ref.key, state)
+            self.record(Kind.SAVED, draft.ref.key, draft.ref.sha256)
+
+    def discard(self, draft: Draft) -> None:
+        self._link.close()  # The server removes the drafts of a connection that ends.
+
+    def restore(self, ref: FileRef) -> bool:
+        return bool(self._call("restore", *_fields(ref)))
+
+    def remove(self, ref: FileRef) -> None:
+        self._call("remove", *_fields(ref))
+
+    def remove_others(self, tree: str, kept: Collection[str]) -> None:
+        self._call("remove_others", tree, [*kept])
+
+    def remove_empty(self, trees: Sequence[str]) -> None:
+        self._call("remove_empty", trees)
+
+
+def _fields(ref: FileRef) -> tuple[str, int, str, int | None]:
+    return ref.key, ref.size, ref.sha256, ref.mode

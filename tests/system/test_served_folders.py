@@ -1,0 +1,212 @@
+"""A project on one of three hosts that share no disk. The store is on another host than the project."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from meshflow.testing.lab.hosts import Lab
+from meshflow.testing.lab.nodes import LabMesh
+from tests.patience import PATIENCE_S
+from tests.skips import need_lab
+from tests.system.real_mesh import eventually
+
+pytestmark = pytest.mark.system
+
+HEAD = "from pathlib import Path\nfrom meshflow import *\nfrom meshflow.volumes import load_file, save_file\n"
+
+PIPELINE = """
+clean = ShellTask("clean", "cat $raw $ref > $out", queue="far", log="logs/$sample",
+                  inputs={"raw": "raw/$sample.txt", "ref": "../reference"}, outputs={"out": temp("clean/$sample")})
+split = ShellTask("split", "mkdir bins/$sample && split -l 1 $out bins/$sample/", inputs=["$out"], queue="far",
+                  outputs=[directory("bins/$sample")])
+table = ShellTask("table", "cat bins/*/* > table.txt", inputs=["bins/"], outputs=["table.txt"], queue="far")
+
+@workflow(volume=Volume("lab", Path.cwd()), cache=True)
+def flow():
+    return table(after=split.map(clean.map(find_files("raw/$sample.txt"))))
+"""
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory):
+    need_lab()
+    with Lab(tmp_path_factory.mktemp("lab")) as lab, LabMesh(lab) as mesh:
+        for name, queues in {"store": "far", "home": "near", "other": "far,other"}.items():
+            mesh.add_node(lab.add_host(name), "--slots", "2", "--queues", f"task,{queues}")
+        mesh.admit(lab.add_host("laptop"))
+        mesh.start()
+        mesh.await_members()
+        yield mesh
+
+
+class Project:
+    """A folder with the same path on all hosts, which only `home` has at first."""
+
+    def __init__(self, mesh):
+        self.hosts, self.name = mesh.lab.hosts, f"project {os.urandom(3).hex()}"
+        self.path, self.folder = f"/tmp/{self.name}", self.on("home")
+
+    def on(self, host):
+        return self.hosts[host].tmp / self.name
+
+    def write(self, files, host="home"):
+        for name, text in files.items():
+            (self.on(host) / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.on(host) / name).write_text(HEAD + text if name == "flow.py" else text)
+
+    def meshflow(self, *words, host="home", code=0):
+        machine = self.hosts[host]
+        command = ["env", "-C", self.path, machine.python, "-m", "meshflow", *words]
+        with machine.start(*command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+            try:
+                said, _ = process.communicate(timeout=PATIENCE_S)
+            finally:
+                process.kill()
+        assert code in (None, process.returncode), said
+        return said
+
+    def submit(self, *words, **options):
+        return self.meshflow("submit", "./flow.py", "--follow", *words, **options)
+
+    def files(self, host="home"):
+        found = {str(path.relative_to(self.on(host))): path for path in self.on(host).rglob("*") if path.is_file()}
+        return {name: path.read_text() for name, path in found.items() if not name.startswith((".", "__"))}
+
+
+@pytest.fixture
+def project(mesh):
+    return Project(mesh)
+
+
+@pytest.fixture
+def pipeline(project):
+    project.write({"flow.py": PIPELINE, "raw/a.txt": "1\n2\n", "raw/b.txt": "3\n", "../reference": "r\n"})
+    return project
+
+
+def test_neither_a_copy_nor_an_empty_folder_is_taken_for_the_project(pipeline):
+    assert " failed" not in pipeline.submit()
+    assert pipeline.files()["table.txt"].split() == [*"12r3r"]
+    shutil.copytree(pipeline.folder, pipeline.on("other"))
+    pipeline.on("store").mkdir()
+    copied = pipeline.files("other")
+
+    pipeline.write({"raw/a.txt": "9\n"})
+    assert "3 ran, 2 kept" in pipeline.submit()
+    files = pipeline.files()
+    assert files["table.txt"].split() == [*"9r3r"]
+    assert [name for name in sorted(files) if name.startswith(("bins/a", "clean"))] == ["bins/a/aa", "bins/a/ab"]
+    assert (pipeline.files("other"), pipeline.files("store")) == (copied, {})
+    assert "nothing to do" in pipeline.meshflow("run", "./flow.py", "--temporary")
+
+
+def test_an_input_crosses_to_a_host_once(project):
+    flow = """
+count = ShellTask("count", "wc -c < big > $n", inputs=["big"], outputs=["$n"], queue="other")
+@workflow
+def flow():
+    count.map([{"n": n} for n in range(6)])
+"""
+    project.write({"flow.py": flow, "big": os.urandom(10**7).hex()})
+    before = project.hosts["other"].traffic().received_bytes
+    project.submit()
+    assert 2e7 < project.hosts["other"].traffic().received_bytes - before < 3e7
+    assert {(project.folder / str(n)).read_text() for n in range(6)} == {"20000000\n"}
+
+
+def test_a_client_without_a_node_reads_the_folder_of_a_host(pipeline):
+    pipeline.write({"flow.py": PIPELINE}, "laptop")
+    assert f"uses the files in {pipeline.path} on home" in pipeline.submit(host="laptop")
+    assert "nothing would run" in pipeline.submit("--dry-run", host="laptop")
+    pipeline.meshflow("files", "--to", "fetched", host="laptop")
+    assert pipeline.files("laptop")["fetched/table.txt"] == pipeline.files()["table.txt"]
+    pipeline.meshflow("report", "-O", "report.html", host="laptop")
+    assert r"1\n2\nr\n3\nr" in pipeline.files("laptop")["report.html"]
+    pipeline.write({"raw/b.txt": "4\n"})
+    assert "raw/b.txt has changed" in pipeline.submit("--dry-run", host="laptop")
+
+
+def test_a_client_without_a_node_debugs_a_step_with_its_inputs(project):
+    flow = """
+@task(inputs=["data.txt"], outputs=["out.txt"])
+def parse():
+    raise ValueError(Path("data.txt").read_text())
+@workflow
+def flow():
+    parse()
+"""
+    project.write({"flow.py": flow, "data.txt": "measured"})
+    project.write({"flow.py": flow}, "laptop")
+    project.submit(code=3)
+    assert "ValueError: measured" in project.meshflow("debug", host="laptop", code=None)
+
+
+def test_data_that_only_a_client_has_is_refused(project):
+    project.write({"flow.py": PIPELINE, "raw/a.txt": "1\n"}, "laptop")
+    project.on("store").mkdir()
+    assert "is only on this computer, which has no node" in project.submit(host="laptop", code=2)
+
+
+def test_a_step_that_is_tied_to_a_host_uses_the_folder_of_that_host(project):
+    scratch = f"../{project.name} scratch"
+    flow = f"""
+@workflow(volume=Volume("scratch", "{project.path} scratch"))
+def flow():
+    ShellTask("copy", "cp frame out", inputs=["frame"], outputs=["out"], queue="other")()
+"""
+    project.write({"flow.py": flow, f"{scratch}/frame": "of home"})
+    project.write({"readme": "", f"{scratch}/frame": "of other"}, "other")
+    project.submit()
+    assert (project.on("other") / scratch / "out").read_text() == "of other"
+
+
+def test_values_as_files_are_served_and_an_absolute_path_into_a_copy_is_refused(project):
+    flow = """
+lab, ratio = Volume("lab", Path.cwd()), Path.cwd() / "ratio"
+@task(queue="other")
+def save(is_absolute):
+    return load_file(save_file(ratio.read_text() if is_absolute else "saved", "saved.txt", lab))
+@workflow
+def flow(is_absolute: bool = False):
+    return save(is_absolute)
+"""
+    project.write({"flow.py": flow, "ratio": "new"})
+    project.write({"ratio": "outdated"}, "other")
+    assert f"has used {project.path}/ratio on this host" in project.submit("is_absolute=yes", code=3)
+    (project.on("other") / "ratio").unlink()
+    project.submit()
+    assert project.files()["saved.txt"] == "saved"
+
+
+def test_steps_wait_while_the_serving_host_is_down(mesh, project):
+    flow = """
+work = ShellTask("work", "echo >> /tmp/began; until [ -e /tmp/go ]; do sleep 0.05; done; echo $n > $n.out",
+                 outputs=["$n.out"], queue="other", strict=True)
+@task(queue="other")
+def gate():
+    import time
+    while not Path("/tmp/go").exists():
+        time.sleep(0.05)
+@workflow
+def flow():
+    work(n=1)
+    work.options(name="later")(n=2, after=gate())
+"""
+    project.write({"flow.py": flow})
+    project.on("store").mkdir()
+    project.meshflow("submit", "./flow.py")
+    other, home = project.hosts["other"].tmp, mesh.nodes[1]
+    eventually((other / "began").exists, "the first step runs")
+    home.kill()
+    try:
+        (other / "go").touch()
+        wait = f"waits for the folder {project.path} on home"
+        eventually(lambda: project.meshflow("explain", host="store", code=None).count(wait) == 2, "both steps wait")
+    finally:
+        home.start()
+        home.await_ready()
+    assert " failed" not in project.meshflow("logs", "--follow")
+    assert (project.files()["1.out"], project.files()["2.out"]) == ("1\n", "2\n")
+    assert (other / "began").read_text() == "\n\n"
