@@ -109,7 +109,7 @@ def _sftp_server(host: Host, key: Path) -> "subprocess.Popen[bytes]":
 def _run(lab: Lab, kind: str, count: int, size: int, command: str, queue: str = "task") -> float:
     """The seconds from the submission to the result, in a new project with new content."""
     home, name = lab.hosts["home"], os.urandom(4).hex()
-    (raw := home.tmp / name / "raw").mkdir(parents=True)
+    (raw := (lab.folder if kind == "shared disk" else home.tmp) / name / "raw").mkdir(parents=True)
     for number in range(count):
         with (raw / str(number)).open("wb") as file:
             file.writelines([os.urandom(min(size, 10**6))] * max(1, size // 10**6))

@@ -592,7 +592,7 @@ class Staging:
         if path.endswith(hdf5_links.SUFFIXES):
             original = "" if storage.folder is None else os.path.join(f"{storage.folder}/", key)
             self._masters.append(_Master(storage, path, original, key))
-        if storage.is_remote:
+        if storage.is_remote and not storage.is_served:  # A served file is cached while it arrives.
             self._cacheable.append((path, sha256, self._inputs[path]))
 
     def _output_keys(self, key: str, folder: str) -> list[str]:
