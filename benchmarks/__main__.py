@@ -27,6 +27,7 @@ LONG_QUESTIONS = (
     "huge_results",
     "hundred_nodes",
     "lost_hosts",
+    "served_folders",
     "membership",
     "membership_sizes",
     "million",

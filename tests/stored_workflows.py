@@ -74,6 +74,12 @@ def sums(scan: int):
         if FORMAT >= 11:
             rows = samples.join(read_rows("masses.csv"), on="sample", unmatched="drop").where(mass="7")
             pool.map(weigh.map(rows.cross(side=["left"]), scan=scan).group("sample"))
+        if FORMAT >= 16:
+            from meshflow import directory
+
+            cut = ShellTask("cut", "mkdir $bins && touch $bins/1", outputs={"bins": directory("bins/$scan/$sample")})
+            bins = find_files(f"bins/{scan}/$sample/$bin", cut.map(samples, scan=scan))
+            samples.join(bins.where(sample="a") + bins.where(sample="b"), on="sample", unmatched="keep")
         return added, lit["word"]
 """
 

@@ -52,7 +52,8 @@ WORDINGS = {
         "None or NaN has reached a command as a word, from ", "give it a value, or write ${*name} to leave it out"
     ),
     Topic.FOLDER: Wording(
-        "tasks have used relative paths in ", "to start them in your folder, submit with --here (here=True)"
+        "tasks have used relative paths in ",
+        "declare such files in inputs= and outputs=, or, if all hosts have your folder, submit with --here (here=True)",
     ),
     Topic.VERSIONS: Wording("kept results were made with ", "to make them again, add --remake (remake=True)"),
     Topic.UNDECLARED: Wording(
