@@ -80,7 +80,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     ),
     "msgspec": ("protocol/structs.py", "models/conversion.py"),
     "cloudpickle": ("pickling/pickler.py",),
-    "cryptography": ("values/transfer.py", "replication/certificates.py"),
+    "cryptography": ("values/transfer.py", "values/channel.py", "replication/certificates.py"),
     "networkx": ("models/dag.py",),
     "pymongo": (
         *(

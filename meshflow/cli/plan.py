@@ -1,6 +1,7 @@
 """`--dry-run` and `--adopt` of `submit` and `run`."""
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -8,6 +9,7 @@ import click
 from meshflow.cli.base import stacked
 
 if TYPE_CHECKING:
+    from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
     from meshflow.session.runs.part import Part
     from meshflow.views.plan import PlannedStep, PlannedTask, RunPlan
@@ -39,23 +41,33 @@ part_options = stacked(
 
 
 def show_plan(
-    submission: "Submission", part: "Part", output: str, *, adopts: bool, is_dry: bool, remake: bool, trace: bool
+    submission: "Submission",
+    part: "Part",
+    output: str,
+    *,
+    adopts: bool,
+    is_dry: bool,
+    remake: bool,
+    trace: bool,
+    mesh: "Config | None",
 ) -> None:
-    """Print the plan of a workflow. The command fails if one of its tasks would."""
+    """Print the plan of a workflow, with the files that this `mesh` would use. The command fails if a task would."""
     from meshflow.cli.output import print_json
     from meshflow.client.exit_codes import ExitCode
+    from meshflow.client.planned_folders import folders_of_mesh
     from meshflow.client.planner import plan
     from meshflow.protocol.graph import Placement
     from meshflow.session.runs.placement import placed
     from meshflow.views.plan import Prospect
 
-    found = plan(
-        placed(submission, Placement("", is_traced=True)) if trace else submission,
-        adopts=adopts,
-        is_dry=is_dry,
-        remake=remake,
-        part=part,
-    )
+    with nullcontext() if mesh is None else folders_of_mesh(submission, mesh):
+        found = plan(
+            placed(submission, Placement("", is_traced=True)) if trace else submission,
+            adopts=adopts,
+            is_dry=is_dry,
+            remake=remake,
+            part=part,
+        )
     if output == "json":
         print_json(_document(found, is_dry=is_dry))
     else:

@@ -32,11 +32,9 @@ def add_checkpoint(
     runs. It is then one task behind all rows.
 
     Raises:
-        UsageError: the search has no volume, or a handle is of another workflow.
+        UsageError: a handle is of another workflow.
     """
-    search = search._with_defaults(wiring.defaults)
-    search._anchor_names()
-    search._check_call()
+    search = search._copy_for(wiring)
     given = [wiring.value_of(each, search.name) for each in (*earlier, *after)]
     whole = wiring.ordered({each.task for each in given if type(each) is ValueOf})
     maps = tuple(name for name in followed_maps(wiring, whole) if _writes_for(wiring, name, search))

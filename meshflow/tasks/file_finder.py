@@ -82,13 +82,6 @@ class FileFinder(BuiltinStep):
             return ""
         return f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True"
 
-    def _check_call(self) -> None:
-        if self.volume is None:
-            raise UsageError(
-                f"find_files({self._pattern!r}) has no volume to search; give it volume=, or write "
-                "@workflow(volume=...)"
-            )
-
 
 class CheckpointSearch(FileFinder):
     """The search behind maps (`checkpoint.py`). It returns `Found`, and passes on the files of all instances."""
@@ -150,7 +143,7 @@ def find_files(
         **options: The options of `BaseTask`.
 
     Raises:
-        UsageError: the pattern is invalid or has no placeholder, or there is no volume.
+        UsageError: the pattern is invalid or has no placeholder.
     """
     pattern = text_for_nodes(pattern) if isinstance(pattern, os.PathLike) else pattern
     parse_name(pattern.removesuffix("/") if isinstance(pattern, str) else pattern)  # A folder may have a star here.

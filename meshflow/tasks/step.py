@@ -21,7 +21,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.option_table import For, named_options, names_for, read_options
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, MultiTaskData
-from meshflow.models.wiring import Cell, ValueOf, current_wiring
+from meshflow.models.wiring import Cell, ValueOf, Wiring, current_wiring
 from meshflow.moved import former_names
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
@@ -249,13 +249,17 @@ class Step(StagedStep):
             )
         values = dict(keywords)
         after = None if self._takes_after else values.pop("after", None)
+        return as_table(add_step(wiring, self._copy_for(wiring), arguments, values, after, is_mapped=is_mapped))
+
+    def _copy_for(self, wiring: Wiring) -> Self:
+        """The copy for a call, with the defaults of the workflow, and with the default volume if it needs one."""
         step = self._with_defaults(wiring.defaults)
         if step._volume is None and step._needs_volume and step._lacks_volume:
             from meshflow.tasks.default_volume import project_volume
 
             step._volume = project_volume(wiring.function)
         step._anchor_names()
-        return as_table(add_step(wiring, step, arguments, values, after, is_mapped=is_mapped))
+        return step
 
     @property
     def _lacks_volume(self) -> bool:

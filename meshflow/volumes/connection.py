@@ -63,7 +63,8 @@ class Connection:
         """
         if not IS_LINUX and (folder := folder_of(volume)) is not None:
             raise VolumeFailed(
-                f"volume {volume.name!r} is the folder {folder} of the nodes, and none of them serves it"
+                f"volume {volume.name!r} is the folder {folder} of the nodes; copy its files with scp, or fetch the "
+                "outputs of a run: meshflow files RUN --to FOLDER"
             )
         if IS_WINDOWS:
             raise NeedsLinux(f"opening volume {volume.name!r}")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.dependencies.check import ON_DISK, View
 from meshflow.dependencies.observer import observer
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.protocol.folders import BoundFolder, Ticket
+from meshflow.protocol.folders import BoundFolder
 from meshflow.system.platforms import IS_LINUX
 
 if TYPE_CHECKING:
@@ -20,8 +20,7 @@ if TYPE_CHECKING:
 class FolderAccess(NamedTuple):
     """How a process reaches the hosts of folders."""
 
-    ticket: Callable[[BoundFolder], Ticket]
-    """Raises VolumeFailed."""
+    open_link: "Callable[[BoundFolder], ServerLink]"
     inspect: Callable[[str, Sequence[Dependency]], Mapping[Dependency, str]] | None = None
     """For a client: the states of files and variables on a host. A task looks at the programs of its own host."""
 
@@ -51,9 +50,7 @@ class RunFolders:
 
             if sees(folder.identity):
                 return None
-        from meshflow.volumes.server_link import ServerLink  # It imports the cipher.
-
-        return ServerLink(folder, self._access.ticket)
+        return self._access.open_link(folder)
 
     @property
     def sees_all(self) -> bool:

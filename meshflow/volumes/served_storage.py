@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.permissions import current_umask
@@ -20,9 +20,11 @@ from meshflow.volumes.connection import TRIES, Access, StrPath, describe
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import is_outside
 from meshflow.volumes.places import folder_of
-from meshflow.volumes.server_link import ServerLink
 from meshflow.volumes.storage import Draft, Storage
 from meshflow.volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from meshflow.volumes.server_link import ServerLink
 
 _writable: set[object] = set()
 
@@ -33,7 +35,7 @@ class ServedStorage(Storage):
     is_served = is_remote = True
     _is_local = False
 
-    def __init__(self, volume: Volume, access: Access = Access.FULL, link: ServerLink | None = None) -> None:
+    def __init__(self, volume: Volume, access: Access = Access.FULL, link: "ServerLink | None" = None) -> None:
         self._uses_cache = link is None
         link = link or run_folders.link_to(folder_of(volume))
         assert link is not None
@@ -53,6 +55,7 @@ class ServedStorage(Storage):
         return self._link.call(dict(request), transfer)
 
     def declare(self, name: str) -> None:
+        """Note the inputs outside the volume, which the server gives only to a step that declares them."""
         if is_outside(name):
             self._declared.add(name)
 
@@ -62,27 +65,34 @@ class ServedStorage(Storage):
     # --- looking ---
 
     def keys_below(self, tree: str) -> list[str]:
+        """The keys below a folder, from the server."""
         keys, self.ignored_links = self._call("keys_and_links", tree)
         return list(keys)
 
     def names_in(self, folder: str) -> Sequence[str]:
+        """The names in a folder, from the server."""
         return list(self._call("names_in", folder))
 
     def broken_links_in(self, folder: str) -> list[str] | None:
+        """The links that are broken on the serving host."""
         names = self._call("broken_links_in", folder)
         return None if names is None else list(names)
 
     def exists(self, key: str) -> bool:
+        """Whether the server has the file."""
         return bool(self._call("exists", key))
 
     def mode(self, key: str) -> int | None:
+        """The permissions of a file on the serving host."""
         return int(self._call("mode", key))
 
     def state(self, key: str, earlier: FileState | None = None) -> FileState | None:
+        """The state of a file, which the server computes."""
         found = self._call("state", key, earlier)
         return None if found is None else self._remembered(key, found, earlier)
 
     def existing_state(self, key: str, earlier: FileState | None = None) -> FileState:
+        """As `state`, for a file that may be missing."""
         return self._remembered(key, self._call("existing_state", key, earlier), earlier)
 
     def _remembered(self, key: str, fields: Sequence[Any], earlier: FileState | None = None) -> FileState:
@@ -90,20 +100,25 @@ class ServedStorage(Storage):
         return earlier if earlier is not None and earlier.stamp and earlier == state else state
 
     def has_size(self, ref: FileRef) -> bool:
+        """Whether the file on the serving host has this size."""
         return bool(self._call("has_size", *_fields(ref)))
 
     def linked_dependencies(self, key: str) -> list[Dependency]:
+        """The dependencies on the targets of links, as the serving host resolves them."""
         return [Dependency(Kind(kind), *rest) for kind, *rest in self._call("linked_dependencies", key)]
 
     def read_note(self, name: str) -> bytes:
+        """Read a receipt from the server."""
         return str(self._call("read_note", name)).encode("latin-1")
 
     # --- reading ---
 
     def fetch(self, key: str, target: StrPath) -> tuple[int, str]:
+        """Copy a file to this host."""
         return self._fetch(key, target, lambda: self._call("find_current", key))
 
     def fetch_version(self, ref: FileRef, target: StrPath) -> None:
+        """Copy one version of a file to this host."""
         self._fetch(ref.key, target, lambda: self._call("find_version", *_fields(ref)))
 
     def _fetch(self, key: str, target: StrPath, find: Callable[[], Any]) -> tuple[int, str]:
@@ -149,11 +164,13 @@ class ServedStorage(Storage):
     # --- writing ---
 
     def check_writable(self) -> None:
+        """Refuse a volume to which the server cannot write."""
         if self._link.folder not in _writable:
             self._call("check_writable")
             _writable.add(self._link.folder)
 
     def write_note(self, name: str, data: bytes) -> None:
+        """Write a receipt on the serving host."""
         self._call("write_note", name, data.decode("latin-1"))
 
     def _has_file(self, ref: FileRef) -> bool:
@@ -169,6 +186,7 @@ class ServedStorage(Storage):
         return Draft(ref, self._call("receive_draft", _fields(ref), changed_ns, current_umask(), transfer=send))
 
     def publish_all(self, drafts: Sequence[Draft]) -> None:
+        """Let the server move the uploaded drafts into their places."""
         while (states := self._call("publish_all", [(_fields(each.ref), each.path) for each in drafts])) is None:
             with self._translate_errors("written to"):  # The drafts were lost with their connection.
                 drafts = [self._copy_to_draft(self._sources[d.ref.key], d.ref) if d.path else d for d in drafts]
@@ -177,18 +195,23 @@ class ServedStorage(Storage):
             self.record(Kind.SAVED, draft.ref.key, draft.ref.sha256)
 
     def discard(self, draft: Draft) -> None:
+        """Let the server remove drafts."""
         self._link.close()  # The server removes the drafts of a connection that ends.
 
     def restore(self, ref: FileRef) -> bool:
+        """Let the server put a kept version back."""
         return bool(self._call("restore", *_fields(ref)))
 
     def remove(self, ref: FileRef) -> None:
+        """Let the server remove a file."""
         self._call("remove", *_fields(ref))
 
     def remove_others(self, tree: str, kept: Collection[str]) -> None:
+        """Let the server remove the old files of a `directory()`."""
         self._call("remove_others", tree, [*kept])
 
     def remove_empty(self, trees: Sequence[str]) -> None:
+        """Let the server remove empty folders."""
         self._call("remove_empty", trees)
 
 

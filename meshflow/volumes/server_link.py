@@ -18,6 +18,7 @@ from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.values.channel import Channel, ChannelBroken
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.fence import fence
+from meshflow.volumes.served_storage import ServedStorage
 
 RESULT, ERROR, CONFIRM = "result", "error", "confirm"
 """The kinds of answer."""
@@ -30,6 +31,9 @@ _TRIES = 3
 
 class ServerLink:
     """Connects at the first request. Any thread may use the link."""
+
+    backend = ServedStorage
+    """The kind of `Storage` for the volumes behind a link."""
 
     def __init__(self, folder: BoundFolder, ticket: Callable[[BoundFolder], Ticket]) -> None:
         self.folder = folder

@@ -4,7 +4,6 @@ Each part builds on those before it: `connection.py` opens and lists the volume,
 its files, and `downloads.py` and `uploads.py` copy them. `old_versions.py` removes replaced files.
 """
 
-from meshflow.dependencies.observer import observer
 from meshflow.volumes import run_folders
 from meshflow.volumes.connection import Access
 from meshflow.volumes.downloads import Downloads
@@ -24,9 +23,5 @@ class Storage(Downloads, Uploads, OldVersions):
 
     def __new__(cls, volume: Volume, *_: object) -> "Storage":
         """Choose the backend."""
-        if cls is Storage and run_folders.link_to(folder_of(volume)):
-            with observer.paused():
-                from meshflow.volumes.served_storage import ServedStorage
-
-            return super().__new__(ServedStorage)
-        return super().__new__(cls)
+        link = run_folders.link_to(folder_of(volume)) if cls is Storage else None
+        return super().__new__(cls if link is None else link.backend)

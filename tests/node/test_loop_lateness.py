@@ -73,6 +73,9 @@ class Stub:
         self.inbox, self._outbox = os.pipe()
         self._due_at = 0.0
 
+    def alive(self):
+        return []
+
     def arrive(self) -> None:
         """Let the shell be told that something arrived, which takes long to read."""
         os.write(self._outbox, b"!")

@@ -217,6 +217,13 @@ def test_rows_of_the_default_volume_may_name_scripts(client: Client, top: Path) 
 
 
 @pytest.mark.system
+def test_a_search_behind_a_map_uses_the_default_volume(client: Client, top: Path) -> None:
+    made = "ShellTask('make', 'touch o/$s.txt', outputs=['o/$s.txt']).map([{'s': 'a'}])"
+    submission = packed(top, f"return find_files('o/$s.txt', {made})")
+    assert completed(client.submit_packed(submission)).result() == [{"s": "a"}]
+
+
+@pytest.mark.system
 def test_a_watch_has_the_scripts_of_steps_that_it_makes_later(client: Client, top: Path) -> None:
     submission = packed(top, "ShellTask('step', 'sh scripts/outer.sh > out', outputs=['out'])()", deferred=["tool"])
     submission = with_loader(submission, {})

@@ -3,7 +3,7 @@
 import gc
 import os
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -84,24 +84,20 @@ def run(
 
     is_remote = has_connect_option()
     _check_options(output_file, {"slots": slots, "temporary": temporary or None, **resources} if is_remote else {})
-    part = Part.of(only, until, again)
+    config, part = load_config(), Part.of(only, until, again)
     load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more])
     load = partial(load, queue=queue, environment=environment, may_connect=is_remote)
     if dry_run or adopt:
-        from meshflow.client.planned_folders import folders_of_mesh
-
-        submission = load(config := load_config())
-        with folders_of_mesh(submission, config) if is_remote else nullcontext():
-            show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        mesh = config if is_remote else None
+        show_plan(load(config), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace, mesh=mesh)
         return
     with ExitStack() as opened, ExitStack() as locks:
         if is_remote:
-            config = load_config()
             submission, is_kept = load(config), True
             client = opened.enter_context(open_client(config))
         else:
             client, submission, is_kept = _start_node(
-                opened, workflow, load, queue, slots, resources, temporary, output_file, timeout
+                opened, config, workflow, load, queue, slots, resources, temporary, output_file, timeout
             )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
         from meshflow.cli.other_runs import after_identical_runs, note_other_run
@@ -136,6 +132,7 @@ def _check_options(output_file: Path | None, unusable: Mapping[str, object]) -> 
 
 def _start_node(
     opened: ExitStack,
+    config: "Config",
     workflow: str,
     load: "Callable[[Config], Submission]",
     queue: str,
@@ -151,7 +148,6 @@ def _start_node(
     from meshflow.protocol.structs import replace
 
     mesh = opened.enter_context(PrivateMesh())
-    config = load_config()
     plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
     if not is_temporary:
         mesh.keep_history(config, output_file)

@@ -82,10 +82,7 @@ def submit(
         config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm, environment=environment
     )
     if dry_run or adopt:
-        from meshflow.client.planned_folders import folders_of_mesh
-
-        with folders_of_mesh(submission, config):
-            show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace)
+        show_plan(submission, part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace, mesh=config)
         return
     with open_client(config) as client:
         began_at = time.time()

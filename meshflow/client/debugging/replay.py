@@ -62,6 +62,7 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import StepFiles
 from meshflow.volumes import diversion, run_folders
+from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.recorded_files import Volumes
 from meshflow.volumes.volume import Volume
 
@@ -243,7 +244,9 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
         stack.enter_context(_restored_process(keeps_sources=keeps_sources))
         stack.enter_context(_without_modules_of(code))
         stack.enter_context(run_data.fetched_by(caller.fetch_data))
-        stack.enter_context(run_folders.using(recorded.job.folders, run_folders.FolderAccess(caller.folder_ticket)))
+        stack.enter_context(
+            run_folders.using(recorded.job.folders, run_folders.FolderAccess(link_opener(caller.folder_ticket)))
+        )
         stack.callback(importer.activate, None)
         importer.provider = importer.SnapshotProvider(lambda _: code, lambda: folder / "code")
         diversion.volume = Volume("debug", str(folder / "saved"))

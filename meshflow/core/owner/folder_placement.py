@@ -4,8 +4,6 @@ The owner does not know which nodes see a folder. A node that needs the serving 
 its step. The node then gets no such steps until the host is back, while the nodes that share the disk continue.
 """
 
-from itertools import islice
-
 from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.run.dagrun import DagRun
@@ -65,7 +63,7 @@ class FolderPlacement:
     def home(self, task: int) -> tuple[NodeId, int]:
         """The node that has the input files of a step, and their size: the node that has made them all, or else the
         server, which has every file."""
-        producers = [*islice(self._fold.producers(task), _MAX_PRODUCERS + 1)]
+        producers = [each for each, _ in zip(self._fold.producers(task), range(_MAX_PRODUCERS + 1), strict=False)]
         workers = [self._workers[each] for each in producers if each in self._workers]
         size_bytes = sum(size for _, size in workers)
         if len(producers) <= _MAX_PRODUCERS and len({node for node, _ in workers}) == 1:

@@ -13,6 +13,7 @@ from meshflow.protocol.folders import OPEN_FOLDER, BoundFolder, Ticket
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.run_folders import FolderAccess, RunFolders
 
 _REUSE_S = 2.0
@@ -30,7 +31,9 @@ def begin_job(folders: tuple[BoundFolder, ...], node: NodeLink) -> None:
         return
     if run_folders.active is not None:
         run_folders.active.close()
-    run_folders.active = RunFolders(folders, FolderAccess(partial(_await_ticket, node))) if folders else None
+    run_folders.active = (
+        RunFolders(folders, FolderAccess(link_opener(partial(_await_ticket, node)))) if folders else None
+    )
 
 
 def end_job(node: NodeLink) -> None:

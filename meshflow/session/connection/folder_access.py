@@ -13,6 +13,7 @@ from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, Fold
 from meshflow.session.connection.inspection import ask, ask_hosts
 from meshflow.session.connection.mesh import Mesh
 from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.run_folders import FolderAccess
 
 _ANSWER_S = 20.0
@@ -23,7 +24,7 @@ _MAX_ASKED = 32
 
 def folder_access(mesh: Mesh) -> FolderAccess:
     """The access through this connection."""
-    return FolderAccess(partial(ticket_for, mesh), partial(_inspect, mesh))
+    return FolderAccess(link_opener(partial(ticket_for, mesh)), partial(_inspect, mesh))
 
 
 def ticket_for(mesh: Mesh, folder: BoundFolder) -> Ticket:

@@ -168,7 +168,7 @@ class _Search:
         identity = self._identify_on(host)
         if identity is not None and own is not None and not own.is_empty:
             _log.warning("the run uses the files in %s on %s, not those on %s", self._path, host, own.host)
-        return identity and BoundFolder(identity, host)
+        return None if identity is None else BoundFolder(identity, host)
 
     def _nodes_on(self, host: str) -> list[Member]:
         return [each for each in self._nodes if each.host == host]
