@@ -44,7 +44,8 @@ from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pa
 from meshflow.pickling import pickler
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import DEFINITIONS
-from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.dependencies import INCIDENTAL, Dependency, Kind, decode
+from meshflow.protocol.graph import LOADER, WorkflowSpec
 from meshflow.protocol.parts import DATA
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.requests import GetBlob, PutBlob, Refused, Request, SetFields
@@ -57,9 +58,7 @@ from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.stored_script import StoredScript
 from meshflow.tasks.script_selection import with_possible_scripts
-
-LOADER = "_load"
-"""The name of this task and of its dag."""
+from meshflow.volumes import run_folders
 
 _DEFINITIONS = RunId("definitions")
 """The parent in the records which say that a run has its definitions. No run has this id, so no list shows them."""
@@ -160,12 +159,17 @@ class LoadTask(BaseTask, ABC):
 
         Raises:
             WorkflowError: the script or the workflow function has failed, or has made other dags than before.
+            VolumeFailed: the script needs a folder that this host does not see.
         """
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
         with working_in(self._folder), replay_variables(self._variables), packing_with(self._environments):
-            result = self._pack()
+            try:
+                result = self._pack()
+            finally:
+                if _lacks_folders():
+                    self._check_reads(observer.end())
         if result.shared_output:
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
@@ -181,6 +185,17 @@ class LoadTask(BaseTask, ABC):
     @abstractmethod
     def _pack(self) -> Submission:
         """The workflow as it is now."""
+
+    def _check_reads(self, record: bytes) -> None:
+        """Fail as a fault of this host if the script has read other files than those of the schedule's folders."""
+        if not record or (folders := run_folders.active) is None:
+            return
+        advice = f"the script of the schedule needs a node there that serves the queue {self.queue!r}"
+        used = [each for each in decode(record).dependencies if each.kind not in (Kind.WROTE, Kind.APPENDED)]
+        folders.check_used(used, advice)
+        is_relative = any(each.kind is Kind.CWD and each.detail != INCIDENTAL for each in used)
+        if is_relative and not os.path.isdir(self._folder):
+            folders.check_used([Dependency(Kind.EXISTS, self._folder)], advice)
 
     def _store(self, client: Session, run: RunId, result: Submission) -> None:
         marker = dag_run_id(run, _DEFINITIONS)
@@ -201,6 +216,10 @@ class LoadTask(BaseTask, ABC):
         for request in (*requests, creation):
             if isinstance(answer := client.ask(request), Refused):
                 raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
+
+
+def _lacks_folders() -> bool:
+    return run_folders.active is not None and not run_folders.active.sees_all
 
 
 def _check_dags(stored: WorkflowSpec, now: WorkflowSpec) -> None:
@@ -271,9 +290,11 @@ class LoadScript(LoadTask):
         snapshot = None if self._snapshot is None else activate(Origin(self._snapshot.name, (), ()))
         activate(None)
         with tempfile.NamedTemporaryFile(prefix="meshflow-") as file:
-            given = pickler.dumps((self, "" if snapshot is None else snapshot.folder))
+            given = pickler.dumps((self, "" if snapshot is None else snapshot.folder, _lacks_folders()))
             code = subprocess.run([sys.executable, "-P", "-c", _START, file.name, *sys.path], input=given).returncode
-            result = pickler.loads(data) if (data := file.read()) else f"the process of {self._path} ended with {code}"
+            data = file.read()
+        result, record = pickler.loads(data) if data else (f"the process of {self._path} ended with {code}", b"")
+        self._check_reads(record)
         if isinstance(result, str):
             raise WorkflowError(result)
         assert isinstance(result, Submission)
@@ -292,8 +313,12 @@ class LoadScript(LoadTask):
 
 
 def main(result_path: str) -> None:
-    """The process of a `LoadScript`. It writes the submission, or the text of an error, to this file."""
-    task, folder = pickler.loads(sys.stdin.buffer.read())
+    """The process of a `LoadScript`. It writes the submission, or the text of an error, to this file, with the
+    record of what the script has used."""
+    task, folder, is_observed = pickler.loads(sys.stdin.buffer.read())
+    if is_observed:
+        observer.listen()
+        observer.begin()
     result: Any
     try:
         packed = task.pack_in_process(folder)
@@ -305,7 +330,7 @@ def main(result_path: str) -> None:
         result = str(problem)
         if (cause := problem.__cause__) is not None:
             traceback.print_exception(cause)
-    Path(result_path).write_bytes(pickler.dump_simple(result))
+    Path(result_path).write_bytes(pickler.dump_simple((result, observer.end())))
     for stream in (sys.stdout, sys.stderr):
         stream.flush()
     os._exit(0)  # The script may have started threads.

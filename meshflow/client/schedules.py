@@ -44,7 +44,7 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests, save_code
-from meshflow.session.runs.folders import with_folders
+from meshflow.session.runs.folders import with_folders, with_loader_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
 from meshflow.sources.script import current_folder
@@ -236,7 +236,8 @@ class Schedules:
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self._client.mesh)
         submission = with_folders(submission, self._client.mesh)
-        return placed(with_loader(submission, variables or {}, deferred), placement)
+        submission = placed(with_loader(submission, variables or {}, deferred), placement)
+        return with_loader_folders(submission, self._client.mesh, placement.folder)
 
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()

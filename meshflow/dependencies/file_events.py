@@ -28,7 +28,8 @@ from meshflow.sources import importer
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
-_INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
+_INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "which", "_access_check"))
+_GLOB_CALLERS = frozenset(("_select_from", "select_from"))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_PATH = 4096
 _NOWHERE = "/proc/nowhere"
@@ -120,10 +121,12 @@ def on_status(recording: Recording, frame: FrameType | None, path: object) -> No
             recording.add(Kind.READ, absolute, states.file_state(absolute, -1), MEASURED)
     elif function in _EXISTS and frames.is_observed(frame):
         caller = next((each for each in frames.stack(frame) if each.f_code.co_name not in _EXISTS), frame)
-        if not (frames.is_standard(caller) and caller.f_code.co_name in _INCIDENTAL_CALLERS) and (
-            absolute := _absolute(recording, path)
-        ):
-            recording.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
+        purpose = caller.f_code.co_name if frames.is_standard(caller) else ""
+        if purpose not in _INCIDENTAL_CALLERS and (absolute := _absolute(recording, path)):
+            kind = states.kind_of(states.status_of(absolute))
+            if purpose in _GLOB_CALLERS and kind == dependencies.FOLDER:  # The search in the folder is recorded.
+                return
+            recording.add(Kind.EXISTS, absolute, kind)
             if frames.is_library(caller):
                 record_path(recording, absolute)
 

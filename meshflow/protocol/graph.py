@@ -400,6 +400,9 @@ class DagDefinition(Struct, tag=84):
     payloads: dict[str, bytes]
 
 
+LOADER = "_load"
+"""The name of the dag in `WorkflowSpec.loader`, and of its task."""
+
 _MAX_NAMED = 10
 """The most tasks that a message about a cycle names."""
 

@@ -135,6 +135,7 @@ class Topic(Enum):
     UNWRITTEN = "unwritten"
     EDITED = "edited"
     OLD_VERSIONS = "old_versions"
+    OWN_COPY = "own_copy"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"

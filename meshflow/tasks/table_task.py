@@ -164,7 +164,9 @@ class TableTask(CallableStep):
 
     def _split_with(self, cells: list[tuple[Sources]], expected: Foresight, links: Links) -> Split:
         known = [*map(foreseen, expected.rows)]
-        single = [{name: value for name, value in row.items() if isinstance(value, str | int | float)} for row in known]
+        shown = {name: Late for row in known for name, value in row.items() if isinstance(value, str | int | float)}
+        filled = (shown | row if PLACEHOLDER in row else row for row in known)
+        single = [{name: "?" if row[name] is Late else row[name] for name in row if name in shown} for row in filled]
         return Split(cells, {"row": single}, Foresight(known, expected.is_sure), links)
 
     def _pick(self, tables: Sequence[Table], *, is_sure: bool) -> tuple[list[Pick], list[dict[str, Any]]]:

@@ -14,7 +14,7 @@ from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError
 from meshflow.volumes import file_cache
 from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
-from meshflow.volumes.connection import MODE, TRIES, StrPath
+from meshflow.volumes.connection import MODE, TRIES, WORK_AREA, StrPath
 from meshflow.volumes.errors import DiskFull, MissingFile
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import FileStates, size_and_checksum
@@ -114,15 +114,18 @@ class Downloads(FileStates):
             is_shared = self._fs.get_file(path, str(target))
             self.copied_bytes += status(target).st_size if self._is_local and not is_shared else 0
         except Exception as exc:
-            raise self._copy_failure(exc, key) from None
+            raise self._copy_failure(exc, key, target) from None
 
-    def _copy_failure(self, exc: Exception, key: str) -> MeshflowError:
+    def _copy_failure(self, exc: Exception, key: str, target: StrPath) -> MeshflowError:
         if isinstance(exc, FileNotFoundError):
             return self._missing(key)
         if isinstance(exc, OSError) and exc.errno == errno.ENOSPC:
+            volume, is_on_volume, _ = str(target).partition(f"/{WORK_AREA}/")
+            room = volume if is_on_volume else f"{gettempdir()}, or start the node with another TMPDIR"
+            links = "" if self.folder is None else ", or give the step copy_inputs=False"
             return DiskFull(
-                f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of this node; make room in "
-                f"{gettempdir()}, start the node with another TMPDIR, or give the step copy_inputs=False"
+                f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of "
+                f"{'the volume' if is_on_volume else 'this node'}; make room in {room}{links}"
             )
         return self._failure(exc, f"read for {key!r}")
 

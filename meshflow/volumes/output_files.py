@@ -135,6 +135,11 @@ def outputs_of(data: MultiTaskData, task: str) -> Iterator[FileRef]:
             yield from files if isinstance(files, tuple) else (files,)
 
 
+def temporary_keys(result: MultiTaskData) -> set[str]:
+    """The keys of the temporary outputs in the result of a step."""
+    return {file.key for each in result for own in each.get(TEMPORARY_KEY, {}).values() for file in own}
+
+
 def without_files(data: MultiTaskData) -> dict[object, object]:
     """The values of the default dataset that users have put there."""
     values = data.default_dataset.data if list(data) else {}

@@ -45,8 +45,12 @@ class Volumes:
         Raises:
             VolumeFailed: the volume cannot be reached, or refuses a request.
         """
-        ref = FileRef(_volume(saved.detail), saved.name, type_of_name(saved.name), 0, saved.state)
-        return self._storage(saved.detail).restore(ref)
+        return self._storage(saved.detail).restore(saved_file(saved))
+
+
+def saved_file(saved: Dependency, size: int = 0) -> FileRef:
+    """The file that an attempt has saved. A record does not have its size."""
+    return FileRef(_volume(saved.detail), saved.name, type_of_name(saved.name), size, saved.state)
 
 
 def restore(saved: Iterable[Dependency]) -> bool:

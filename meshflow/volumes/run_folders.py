@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies.check import ON_DISK, View
 from meshflow.dependencies.observer import observer
-from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind
 from meshflow.protocol.folders import BoundFolder
 from meshflow.system.platforms import IS_LINUX
+from meshflow.volumes.errors import VolumeFailed
+from meshflow.volumes.keys import covering
 
 if TYPE_CHECKING:
     from meshflow.volumes.server_link import ServerLink
@@ -34,6 +36,8 @@ class RunFolders:
         self._by_path = {folder.path: folder for folder in folders}
         self._links: dict[str, ServerLink | None] = {}
         self._inspected: dict[Dependency, str] = {}
+        self._inputs: dict[str, ServerLink] = {}
+        """The served inputs of the job, by their absolute paths with a slash at the end."""
 
     def link(self, path: str | None) -> "ServerLink | None":
         """The link to the server of a folder; None: this host sees the folder, or the run has not bound the path."""
@@ -57,13 +61,41 @@ class RunFolders:
         """Whether this host needs no server."""
         return not any(map(self.link, self._by_path))
 
+    def add_input(self, folder: str | None, path: str) -> None:
+        """A step with its volume in `folder` declares the input at this absolute path, which may be outside."""
+        if link := self.link(folder):
+            self._inputs[f"{path.rstrip('/')}/"] = link
+
     def link_for(self, dependency: Dependency) -> "ServerLink | None":
         """The link to the server that has a file which was used by its absolute path."""
-        if dependency.kind in (*ON_DISK, Kind.APPENDED) and dependency.name.startswith("/"):
-            for path in self._by_path:
-                if f"{dependency.name}/".startswith(f"{path}/") and (link := self.link(path)):
+        if _has_absolute_path(dependency):
+            for tree in covering(f"{dependency.name}/"):
+                if link := self.link(tree[:-1]) or self._inputs.get(tree):
                     return link
         return None
+
+    def binds(self, path: str) -> bool:
+        """Whether an absolute path is in one of the folders."""
+        return any(f"{path}/".startswith(f"{folder}/") for folder in self._by_path)
+
+    def check_used(self, used: Iterable[Dependency], advice: str = "") -> None:
+        """Compare the files that a task has used on this host with the files of the servers.
+
+        Raises:
+            VolumeFailed: a file differs.
+        """
+        for each in filter(is_used_path, used):
+            link = self.link_for(each)
+            if link is not None and (each.kind is Kind.APPENDED or link.state_of(each) != each.state):
+                raise VolumeFailed(
+                    f"the task has used {each.name} on this host, but the run works in {link.folder}; "
+                    + (advice or self._advice(each.name))
+                )
+
+    def _advice(self, path: str) -> str:
+        if any(tree in self._inputs for tree in covering(f"{path}/")):
+            return "use the label of this input in place of its absolute path"
+        return "only files in inputs= and outputs= are sent, and the task must use their labels or relative paths"
 
     def view(self, view: View, path: str | None = None, wanted: Iterable[Dependency] = ()) -> View:
         """The view in which served folders have the files of their servers. A client also gets the other `wanted`
@@ -85,6 +117,7 @@ class RunFolders:
     def look_again(self) -> None:
         """Forget which folders this host sees, because a disk may be unmounted between two tasks."""
         self._links = {path: link for path, link in self._links.items() if link}
+        self._inputs = {}
 
     @property
     def links(self) -> "list[ServerLink]":
@@ -96,6 +129,16 @@ class RunFolders:
         for link in self.links:
             link.close()
         self._links = {}
+
+
+def is_used_path(dependency: Dependency) -> bool:
+    """Whether a task has really used an absolute path. A program may differ between hosts, as anywhere else."""
+    is_guess = dependency.detail == POSSIBLE and dependency.state == ABSENT
+    return _has_absolute_path(dependency) and not is_guess and not dependency.state.endswith(" bytes")
+
+
+def _has_absolute_path(dependency: Dependency) -> bool:
+    return dependency.name.startswith("/") and dependency.kind in (*ON_DISK, Kind.APPENDED)
 
 
 def _is_of_host(dependency: Dependency) -> bool:

@@ -130,7 +130,7 @@ class ServedStorage(Storage):
                     self._copy_metadata(properties, target)
                     return size, sha256
             except OSError as problem:
-                raise self._copy_failure(problem, key) from None
+                raise self._copy_failure(problem, key, target) from None
         raise self._unsteady(key)
 
     def _copy(self, key: str, size: int, sha256: str, target: StrPath) -> bool:

@@ -103,8 +103,9 @@ class ServerLink:
         return answer[0], answer[1]
 
     def state_of(self, dependency: Dependency) -> str:
-        """The state that a file or directory of the folder has on the server. Raises as `call`."""
-        return str(self.call({"method": "dependency_state", "arguments": dependency}))
+        """The state that a path in the folder, or in a declared input, has on the server. Raises as `call`."""
+        declared = [f"{dependency.name}/"]
+        return str(self.call({"method": "dependency_state", "arguments": dependency, "declared": declared}))
 
     def close(self) -> None:
         """Close the connection. The next request opens another one."""

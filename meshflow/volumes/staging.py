@@ -497,6 +497,9 @@ class Staging:
         volume = volume_for(wanted, self._volume)
         storage = self._own_storage(f"the input {wanted!r}") if volume is None else self._storage(volume)
         storage.declare(wanted)
+        if storage.is_served and run_folders.active:
+            top = storage.home_folder
+            run_folders.active.add_input(top, os.path.normpath(os.path.join(f"{top}/", wanted)))
         if not is_tree(wanted):
             return [(storage, wanted)]
         keys = storage.keys_below(wanted)

@@ -180,6 +180,115 @@ def flow(is_absolute: bool = False):
     assert project.files()["saved.txt"] == "saved"
 
 
+@pytest.mark.parametrize("step", ["prefix", "opened", "searched", "labelled"])
+def test_an_outdated_input_outside_and_a_missing_folder_give_no_result(project, step):
+    index = f"/tmp/{project.name.replace(' ', '')}"
+    flow = f"""
+HERE, files = Path(__file__).parent, dict(inputs=dict(ref="{index}.fa"), outputs=["out"], queue="other")
+prefix = ShellTask("prefix", "cat $index.fa > out", **files)
+labelled = ShellTask("labelled", "cat $ref > out", **files)
+@task(**files)
+def opened():
+    Path("out").write_text(Path("{index}.fa").read_text())
+@task(**files)
+def searched():
+    Path("out").write_text(str([*HERE.glob("data/*")]))
+@workflow(cache=True)
+def flow(index: str = "{index}"):
+    {step}()
+"""
+    reference = f"../{os.path.basename(index)}.fa"
+    project.write({"flow.py": flow, reference: "new", "data/a": ""})
+    project.write({"readme": "", reference: "old"}, "other")
+    if step == "labelled":
+        project.submit()
+        assert project.files()["out"] == "new"
+    else:
+        expected = f"has used {project.path}/data on" if step == "searched" else "use the label of this input"
+        assert expected in project.submit(code=3)
+
+
+def test_plain_tasks_that_write_to_a_copy_of_the_project_say_so(project):
+    flow = """
+HERE = Path(__file__).parent
+@task
+def write():
+    (HERE / "out").write_text("")
+@workflow
+def flow(queue: str):
+    write.options(queue=queue)()
+"""
+    project.write({"flow.py": flow})
+    project.on("other").mkdir()
+    assert f"other hosts: other ({project.path}/out)" in project.submit("queue=other")
+    assert "other hosts" not in project.submit("queue=near")
+
+
+def test_a_client_without_a_node_gets_the_result_file_and_the_executed_notebook(project):
+    flow = """
+@workflow(cache=True)
+def flow():
+    return NotebookTask("report", "report.ipynb", outputs=["table.tsv"], queue="near")()
+"""
+    nbformat = pytest.importorskip("nbformat")
+    notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell("!echo 1 > table.tsv")])
+    project.write({"flow.py": flow, "report.ipynb": nbformat.writes(notebook)})
+    project.on("laptop").mkdir()
+    project.submit()
+    project.meshflow("result", "-O", "t.tsv", host="laptop")
+    assert "has only files: table.tsv" in project.meshflow("result", "-O", "r.csv", host="laptop", code=2)
+    assert project.files("laptop") == {"t.tsv": "1\n"}
+    assert "report.out.ipynb" in project.meshflow("files")
+    project.submit()
+    project.meshflow("files", "--to", ".", host="laptop")
+    assert project.files("laptop")["report.out.ipynb"] == project.files()["report.out.ipynb"]
+
+
+@pytest.mark.parametrize(
+    "samples",
+    ["(Path(__file__).parent / 'data/new').read_text()", "''.join(p.name for p in Path().glob('data/*'))", "'new'"],
+)
+def test_the_script_of_a_watch_needs_its_host_only_if_it_reads_the_project(project, samples):
+    flow = f"""
+SAMPLES = {samples}
+@task
+def write(text):
+    Path("{project.path}.out").write_text(text)
+@workflow
+def flow(name: str):
+    write(SAMPLES)
+"""
+    busy = f"""
+@workflow
+def busy():
+    command = "echo >> '{project.path}/busy'; until [ -e '{project.path}/go' ]; do sleep 0.05; done"
+    ShellTask("busy", command, queue="near").map([dict(n=1), dict(n=2)])
+"""
+    project.write({"flow.py": flow, "busy.py": HEAD + busy, "data/new": "new"})
+    project.write({"data/new": "old", "data/old": ""}, "other")
+    for host in project.hosts.values():
+        (host.tmp / "a.arrived").touch()
+
+    def written():
+        paths = [host.tmp / f"{project.name}.out" for host in project.hosts.values()]
+        return "".join(path.read_text() for path in paths if path.exists())
+
+    project.meshflow("submit", "./busy.py")
+    try:
+        eventually(lambda: project.files().get("busy") == "\n\n", "the project's host has no free slot")
+        project.meshflow("schedule", "watch", "/tmp/$name.arrived", "./flow.py", "--existing", "--quiet-for", "0.1s")
+        if samples != "'new'":
+            eventually(
+                lambda: written() or "has used" in project.meshflow("status", "@last", "-o", "json", code=None), "a try"
+            )
+            project.write({"go": ""})
+        eventually(written, "the run has ended")
+        assert written() == "new"
+    finally:
+        project.write({"go": ""})
+        project.meshflow("schedule", "remove", "flow")
+
+
 def test_steps_wait_while_the_serving_host_is_down(mesh, project):
     flow = """
 work = ShellTask("work", "echo >> /tmp/began; until [ -e /tmp/go ]; do sleep 0.05; done; echo $n > $n.out",

@@ -1,10 +1,13 @@
 """`find_files` behind maps that write an unknown number of files, with `+` and left joins, on a mesh."""
 
+import os
+
 import pytest
 
 from meshflow import ShellTask, adopt, find_files, optional, read_rows, task, temp
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
+from meshflow.session.runs.return_values import final_files
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import eventually, local_mesh, running
 from tests.volumes.pipelines import Project, ran
@@ -94,6 +97,8 @@ def test_damaged_sample_blocks_the_table_but_not_other_samples(lab, flow):
     lab.write("raw/b", "BAD")
     assert lab.run(flow, state=State.FAILED, keep_going=True) == {"split": 2, "check": 2, "best": 1}
     assert "went on without" not in lab.last.reason
+    assert "tasks that did not run: 3" in lab.last.reason
+    assert not [task.label for dag in lab.last.view().dags.values() for task in dag.tasks if "bin=None" in task.label]
     lab.write("raw/b", "3")
     again = lab.last.retry(same_code=True)
     assert again.wait(PATIENCE_S) is State.COMPLETED, again.reason
@@ -214,6 +219,20 @@ def test_inherited_path_keeps_only_its_own_temporary_file(lab):
 
     assert lab.run(flow, only="sample=a")["read"] == 2
     assert (lab.files("u"), lab.files("v")) == ([], ["a"])
+
+
+def test_temporary_file_that_is_gone_is_not_listed_as_kept(lab):
+    make = ShellTask("make", "echo x > $part", outputs={"part": temp("part/$sample")})
+    read = ShellTask("read", "cat $part > $out", inputs=["$part"], outputs={"out": "read/$sample"})
+
+    def flow():
+        parts = make.map(read_rows("samples.csv"))
+        read.map(parts)
+        return parts
+
+    lab.run(flow)
+    lab.run(flow, only="sample=a")
+    assert [path for path in final_files(lab.last, lab.last.view()) if not os.path.exists(path)] == []
 
 
 def test_inherited_columns_yield_to_the_sheet(lab):

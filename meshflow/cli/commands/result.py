@@ -64,12 +64,12 @@ def result(
             raise
         if output_file is not None and not as_rows and not keys:
             value = output_for(run, task, output_file) or value
-    if as_rows:
-        _show_rows(value, keys, output_file, output)
-        return
-    for key in keys:
-        value = _entry(user_data(value), key)
-    _show(value, run.id, task, output_file, output)
+        if as_rows:
+            _show_rows(value, keys, output_file, output)
+            return
+        for key in keys:
+            value = _entry(user_data(value), key)
+        _show(value, run.id, task, output_file, output)  # A file of another host needs the open client.
 
 
 def _show(value: Any, run: str, task: str, path: Path | None, output: str) -> None:

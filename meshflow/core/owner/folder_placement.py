@@ -4,10 +4,12 @@ The owner does not know which nodes see a folder. A node that needs the serving 
 its step. The node then gets no such steps until the host is back, while the nodes that share the disk continue.
 """
 
-from meshflow.core.dispatch.constraints import Constraints
+from meshflow.core.dispatch.constraints import Avoided, Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.host_faults import History
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.graph import LOADER
 
 RETURN_DELAY_S = 1.0
 """The delay of a returned step, because the owner may not know yet that the serving host is down."""
@@ -24,6 +26,8 @@ class FolderPlacement:
     def __init__(self, fold: DagRun, dispatcher: Dispatcher) -> None:
         self._fold, self._dispatcher = fold, dispatcher
         self._folders = fold.spec.folders
+        self.is_loader = fold.spec.name == LOADER
+        """Whether the dag runs the script of a schedule, which may read the folders."""
         self._lacking: dict[str, tuple[NodeId, ...]] = {}
         """By kind of task, the nodes that have returned one."""
         self._workers: dict[int, tuple[NodeId, int]] = {}
@@ -43,6 +47,14 @@ class FolderPlacement:
             return constraints
         servers = tuple([(folder.server, str(folder)) for folder in self._folders])
         return constraints._replace(folders=servers, without_folders=self._lacking.get(kind, ()))
+
+    def after_failure(self, avoided: Avoided, history: History) -> Avoided:
+        """The constraint `avoided` after a fault of a host. The task may need the folder itself, which a further host
+        would lack too, so the servers come next."""
+        servers = {folder.server for folder in self._folders if folder.identity.is_local}
+        if not history or not history[-1].is_excused or any(each.host in servers for each in history):
+            return avoided
+        return (*avoided, *[(server, -1) for server in sorted(servers)])
 
     def note_returned(self, kind: str, node: NodeId) -> bool:
         """A node has returned a task for lack of a server. Returns whether the constraints have changed."""

@@ -45,7 +45,8 @@ class TaskPlacement:
         if found.needs and self.probes.is_due(task):
             found = found._replace(needs="")
         if task in self._histories:
-            found = found._replace(avoided=self.faults.avoided(self._kind(task), self._histories[task]))
+            avoided = self.faults.avoided(self._kind(task), history := self._histories[task])
+            found = found._replace(avoided=self.folders.after_failure(avoided, history) if self.folders else avoided)
         if self.faults.revision:
             found = found._replace(exclusions=self.faults.exclusions(self._kind(task)))
         return found

@@ -82,7 +82,7 @@ class TaskQueueing:
         spec = self._fold.tasks.shapes[task]
         priority = self._fold.spec.priority + spec.priority + self._placement.probes.is_due(task)
         home = self._blobs.home(task, len(self._dispatcher.match(requirements(spec.queue)).nodes))
-        if spec.files and (folders := self._placement.folders) and folders.is_served:
+        if (folders := self._placement.folders) and (spec.files or folders.is_loader) and folders.is_served:
             home = max(folders.home(task), home if self._fold.held else (NO_NODE, 0), key=lambda each: each[1])
         return _Position(self._placement.constraints(task), priority, *home)
 

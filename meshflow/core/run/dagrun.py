@@ -182,7 +182,7 @@ class DagRun(TaskGraph):
         """The state and the outcome that the run has, or would have if it ended now."""
         outcome = self.outcome
         if self.missing.tolerated and self.end_state is State.FAILED and self.ended is None:
-            outcome = outcome.with_remark(self.missing.summary(self._describe, self.is_search))
+            outcome = outcome.with_remark(self.missing.summary(self._describe, self.is_search, self.tasks.shapes))
         return run_ended(self.end_state, outcome, self._notes)
 
     def is_halted(self, task: int) -> bool:

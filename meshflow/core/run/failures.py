@@ -8,6 +8,8 @@ Invariant: the inputs of these tasks, and of those that have run without them, s
 
 from collections.abc import Callable, Sequence
 
+from meshflow.protocol.graph import TaskSpec
+
 _MAX_NAMED = 10
 
 
@@ -45,9 +47,12 @@ class Failures:
         """Whether a retry will run the task again."""
         return task in self.causes or task in self.incomplete
 
-    def summary(self, describe: Callable[[int], str], is_search: Callable[[int], bool]) -> str:
+    def summary(
+        self, describe: Callable[[int], str], is_search: Callable[[int], bool], shapes: Sequence[TaskSpec]
+    ) -> str:
         """A remark on the failures after the first one, and on their consequences."""
-        others, blocked_count = [*self.tolerated][1:], len(self.causes) - len(self.tolerated)
+        others = [*self.tolerated][1:]
+        blocked_count = sum(task not in self.tolerated and not shapes[task].is_builtin for task in self.causes)
         notes = [f"also failed: {_listed(others, describe)}"] if others else []
         notes += [f"tasks that did not run: {blocked_count}"] if blocked_count else []
         if incomplete := [task for task in self.incomplete if not is_search(task)]:

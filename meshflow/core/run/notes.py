@@ -55,6 +55,10 @@ WORDINGS = {
         "tasks have used relative paths in ",
         "declare such files in inputs= and outputs=, or, if all hosts have your folder, submit with --here (here=True)",
     ),
+    Topic.OWN_COPY: Wording(
+        "tasks have used the project's path on the own disks of other hosts: ",
+        "unless this is meant, declare such files in inputs= and outputs=, and use their labels or relative paths",
+    ),
     Topic.VERSIONS: Wording("kept results were made with ", "to make them again, add --remake (remake=True)"),
     Topic.UNDECLARED: Wording(
         "traced commands have read undeclared files, such as ", "without trace, only inputs are sure to count"

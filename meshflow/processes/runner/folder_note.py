@@ -1,4 +1,4 @@
-"""Tells the user that a task or a call has used relative paths in the folder of its node, and not in theirs."""
+"""Tells the user that a task or a call has used a folder of its node, and not theirs."""
 
 import os
 import posix
@@ -24,6 +24,9 @@ from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
 from meshflow.protocol.structs import replace
+from meshflow.sources import importer
+from meshflow.system import file_systems
+from meshflow.volumes import run_folders
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
@@ -103,8 +106,9 @@ class FolderCheck:
 
     def __init__(self, folder: str) -> None:
         self._folder = folder
-        self._run = self._users = ""
-        """The last run that was asked for, and the folder of its user."""
+        self._run = ""
+        self._spec: WorkflowSpec | None = None
+        """The last run that was asked for, and its workflow."""
 
     def apply(
         self, ended: AttemptEnd, chosen: str, run: RunId, ask: Callable[[Request], Answer], *, error_text: str = ""
@@ -112,6 +116,8 @@ class FolderCheck:
         """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any.
         `error_text` is the `foreign_text` of its failure, if the paths in that text refer to this folder."""
         outcome = ended.outcome
+        if note := self._own_copy_note(ended.dependencies, run, ask):
+            outcome = outcome.with_notes([note])
         may_miss = error_text and (outcome.cause is Cause.COMMAND_FAILED or _MISSING.search(error_text))
         if may_miss and WORKING_FOLDER in error_text:
             return outcome.with_remark(_OF_EARLIER_STEP)
@@ -136,6 +142,31 @@ class FolderCheck:
         outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
+    def _own_copy_note(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> Note | None:
+        """The note for a task that has used the project's path on another host than the submitter's. If the run has
+        bound the folder, `task_folders.py` compares the files instead."""
+        if importer.active is None or (run == self._run and not self._remote_project(run, ask)):
+            return None
+        roots, bound = importer.active.origin.roots, run_folders.active
+        for each in decode(record).dependencies:
+            if not each.name.startswith(roots) or not run_folders.is_used_path(each):
+                continue
+            if bound and bound.binds(each.name):
+                continue
+            if not (project := self._remote_project(run, ask)):
+                break
+            if f"{each.name}/".startswith(f"{project}/") and file_systems.is_local(each.name):
+                host = os.uname().nodename
+                return Note(Topic.OWN_COPY, f"{host} ({each.name})", host)
+        return None
+
+    def _remote_project(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
+        """The folder of the workflow's file, if the run was submitted on another host."""
+        spec = self._spec_of(run, ask)
+        if spec is None or spec.submitted is None or spec.origin_host in ("", os.uname().nodename):
+            return ""
+        return os.path.dirname(spec.submitted.path)
+
     def _reads_equal_files(self, found: Sequence[Dependency], users: str) -> bool:
         """Whether the task has only read, and the user's folder has equal files at the same relative paths."""
         files = [each for each in found if each.name.startswith("/") and each.kind is not Kind.CWD]
@@ -154,8 +185,11 @@ class FolderCheck:
         return os.path.exists(f"{users}/{word}") and not os.path.exists(f"{self._folder}/{word}")
 
     def _folder_of(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
+        spec = self._spec_of(run, ask)
+        return spec.placement.folder if spec and spec.placement else ""
+
+    def _spec_of(self, run: RunId, ask: Callable[[Request], Answer]) -> WorkflowSpec | None:
         with suppress(MeshflowError):  # The result of the task must not be lost.
             if run != self._run and isinstance(stored := ask(GetBlob(run, "workflow")), bytes):
-                placement = wire.decode(WorkflowSpec, stored).placement
-                self._run, self._users = run, "" if placement is None else placement.folder
-        return self._users if run == self._run else ""
+                self._run, self._spec = run, wire.decode(WorkflowSpec, stored)
+        return self._spec if run == self._run else None

@@ -8,7 +8,7 @@ from functools import partial
 from meshflow.errors import MeshflowError
 from meshflow.models.task import BaseTask
 from meshflow.processes.runner.node_link import NodeLink
-from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind, decode
+from meshflow.protocol.dependencies import decode
 from meshflow.protocol.folders import OPEN_FOLDER, BoundFolder, Ticket
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.volumes import run_folders
@@ -63,7 +63,7 @@ def can_start(task: BaseTask, node: NodeLink) -> bool:
 
 
 def check_absolute_paths(record: bytes) -> None:
-    """A task that names a file of a served folder by its absolute path gets whatever this host has there.
+    """A task that names a served file by its absolute path gets whatever this host has there.
 
     Raises:
         VolumeFailed: that was not the file of the run. This is the host's fault, so the task moves on.
@@ -71,19 +71,7 @@ def check_absolute_paths(record: bytes) -> None:
     active = run_folders.active
     if active is None or not record or active.sees_all:
         return
-    for each in filter(_is_certain, decode(record).dependencies):
-        link = active.link_for(each)
-        if link is not None and (each.kind is Kind.APPENDED or link.state_of(each) != each.state):
-            raise VolumeFailed(
-                f"the task has used {each.name} on this host, but the run works in {link.folder}; declare the file in "
-                "inputs= or outputs=, and use its label or a relative path"
-            )
-
-
-def _is_certain(dependency: Dependency) -> bool:
-    """Whether the task has really used a path. A program may differ between hosts, as anywhere else."""
-    is_guess = dependency.detail == POSSIBLE and dependency.state == ABSENT
-    return not is_guess and not dependency.state.endswith(" bytes")
+    active.check_used(decode(record).dependencies)
 
 
 def _await_ticket(node: NodeLink, folder: BoundFolder) -> Ticket:

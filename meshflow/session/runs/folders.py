@@ -63,6 +63,21 @@ def with_folders(
     return dataclasses.replace(submission, spec=spec, dags=dags)
 
 
+def with_loader_folders(submission: Submission, mesh: Mesh, current_folder: str) -> Submission:
+    """A schedule whose loader knows the folders that its script may read: the volumes, the folder of the script, and
+    the current folder. The last two count only if a node of this host can run the loader."""
+    name = submission.spec.loader
+    if not name:
+        return submission
+    loader, folders = submission.dags[name], {folder.path: folder for folder in submission.spec.folders}
+    for path in sorted({os.path.dirname(submission.source), current_folder} - {"", "/", *folders}):
+        use = FolderUse(path, loader.spec.tasks[0].queue, "", reads=True, writes=False, is_builtin=False)
+        if folder := _Search(mesh, path, [use], submission.spec.origin_host, is_project=True, is_dry=True).own_folder():
+            folders[path] = folder
+    loader = replace(loader, spec=replace(loader.spec, folders=(*folders.values(),)))
+    return dataclasses.replace(submission, dags={name: loader})
+
+
 class _Search:
     """The search for the folder at one path. `origin` is the host of the submitter, or the one it is connected to."""
 
@@ -100,6 +115,14 @@ class _Search:
                 "computer: meshflow run, or meshflow up with the other hosts"
             )
         return None
+
+    def own_folder(self) -> BoundFolder | None:
+        """The submitter's folder, if a node of the same host can run the tasks."""
+        is_able = all(
+            any(node.host == self._origin and not node.is_older for node in each) for each in self._able_nodes
+        )
+        own = self._identify_here() if is_able and self._is_here(self._origin) else None
+        return None if own is None else BoundFolder(own, self._origin)
 
     def renewed(self, earlier: BoundFolder) -> BoundFolder:
         """The folder of an earlier run. The user may have replaced the folder, but an empty mount point is no

@@ -3,7 +3,7 @@
 The result of a step names the files that it has made on volumes.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn, TypeAlias
@@ -18,9 +18,10 @@ from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 from meshflow.session.connection.mesh import Mesh
 from meshflow.views.references import Ambiguous, NotFound
-from meshflow.views.run import RunView
+from meshflow.views.run import DagView, RunView
 
 if TYPE_CHECKING:
+    from meshflow.protocol.dependencies import Dependency
     from meshflow.system.memory_file import MemoryFile
     from meshflow.volumes.file_ref import FileRef
 
@@ -279,17 +280,46 @@ class RunFile(NamedTuple):
 
 
 def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
-    """The outputs of all completed steps, except temporary ones, in the order of the tasks. If the results of a dag run
-    were removed, its files are not known any more."""
+    """The outputs and executed notebooks of all completed steps, except temporary files, in the order of the tasks. If
+    the results of a dag run were removed, its files are not known any more."""
     from meshflow.packing.datasets import load_data
-    from meshflow.volumes.output_files import TEMPORARY_KEY, outputs_of
+    from meshflow.volumes.output_files import outputs_of, temporary_keys
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():
         own = [] if dag.spec is None else [dag.tasks[at] for at, task in enumerate(dag.spec.tasks) if task.has_files]
         steps = [each.name for task in own for each in (task, *map(dag.tasks.__getitem__, task.instances or ()))]
         results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
+        notebooks = _saved_notebooks(ask, dag, results) if results else {}
         for step, data in ((step, load_data(data)) for step, data in results.items()):
-            temporary = {file.key for each in data for own in each.get(TEMPORARY_KEY, {}).values() for file in own}
-            found += [RunFile(name, step, file) for file in outputs_of(data, step) if file.key not in temporary]
+            temporary = temporary_keys(data)
+            files = [*outputs_of(data, step)]
+            if step in notebooks:
+                files += _undeclared_files(notebooks[step], {file.key for file in files})
+            found += [RunFile(name, step, file) for file in files if file.key not in temporary]
     return found
+
+
+def _saved_notebooks(ask: Ask, dag: DagView, steps: Collection[str]) -> "dict[str, list[Dependency]]":
+    """By step. An executed notebook need not be an output, and then only the record of the attempt names the file."""
+    from meshflow.protocol.dependencies import Kind, decode
+
+    places = {place: task.log_attempt for place, task in enumerate(dag.tasks) if task.name in steps}
+    found: dict[str, list[Dependency]] = {}
+    with suppress(NotFound):
+        for place, end in _read_ends(ask, dag.run, places).items():
+            for each in decode(end.dependencies).dependencies:
+                if each.kind is Kind.SAVED and each.name.endswith(".ipynb"):
+                    found.setdefault(dag.tasks[place].name, []).append(each)
+    return found
+
+
+def _undeclared_files(saved: "list[Dependency]", declared: Collection[str]) -> "Iterator[FileRef]":
+    """The saved files that are not declared, if they can still be read."""
+    from meshflow.volumes.file_access import size_of
+    from meshflow.volumes.recorded_files import saved_file
+
+    for each in saved:
+        if each.name not in declared:
+            with suppress(MeshflowError):
+                yield saved_file(each, size_of(saved_file(each)))

@@ -1,5 +1,6 @@
 """What the tasks of a run have returned, as values to show or to save. This unpickles the data of users."""
 
+import os
 import re
 import sys
 from collections.abc import Collection, Iterator, Mapping
@@ -7,7 +8,7 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from meshflow.errors import MeshflowError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
 from meshflow.packing.datasets import load_data
@@ -25,8 +26,8 @@ from meshflow.views.references import NotFound
 from meshflow.views.rows import Row
 from meshflow.views.work import kept_tasks
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL
-from meshflow.volumes.output_files import entries_of, find_outputs, outputs_of, without_files
+from meshflow.volumes.keys import ALL, format_keys
+from meshflow.volumes.output_files import entries_of, find_outputs, outputs_of, temporary_keys, without_files
 
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
@@ -123,9 +124,13 @@ def user_data(value: Any) -> Any:
 
 
 def file_for(value: Any, path: Path) -> FileRef | None:
-    """The only file in the data of a step that has the name of `path`, or else its ending."""
+    """The only file in the data of a step that has the name of `path`, or else its ending.
+
+    Raises:
+        UsageError: there is no such file, and `path` would become an empty table.
+    """
     files = find_outputs(value, ALL)[0].values() if isinstance(value, MultiTaskData) else ()
-    return _only_file(files, path, by_ending=True)
+    return _only_file(files, path, by_ending=True, has_values=not _is_blank(value))
 
 
 def output_for(run: RunHandle, task: str, path: Path) -> FileRef | None:
@@ -146,14 +151,26 @@ def output_for(run: RunHandle, task: str, path: Path) -> FileRef | None:
     if not spec.has_files or step.instances is not None:
         return None
     results = available_results(run.session.ask, view, dag.name, [step.name], fetch=run.session.mesh.fetch)
-    files = [file for each in results.values() for file in outputs_of(load_data(each), step.name)]
-    return _only_file(files, path, by_ending=spec.makes_only_files or format_of(path) not in ROW_FORMATS)
+    loaded = [*map(load_data, results.values())]
+    files = [file for each in loaded for file in outputs_of(each, step.name)]
+    by_ending = spec.makes_only_files or format_of(path) not in ROW_FORMATS
+    has_values = not all(_is_blank(value_of(each)) for each in loaded)
+    return _only_file(files, path, by_ending=by_ending or not has_values, has_values=has_values)
 
 
-def _only_file(files: Collection[FileRef], path: Path, *, by_ending: bool) -> FileRef | None:
+def _is_blank(value: Any) -> bool:
+    return value is None or (isinstance(own := user_data(value), Mapping) and not own)
+
+
+def _only_file(files: Collection[FileRef], path: Path, *, by_ending: bool, has_values: bool) -> FileRef | None:
     found = [each for each in files if PurePosixPath(each.key).name == path.name]
     if by_ending and not found:
         found = [each for each in files if format_of(each.key) == format_of(path)]
+    if files and len(found) != 1 and not has_values and format_of(path) not in ("json", "pkl"):
+        raise UsageError(
+            f"{path} was not written, because the result has only files: {format_keys([each.key for each in files], 3)}"
+            "; give -O the name of one, or copy them all: meshflow files --to FOLDER"
+        )
     return found[0] if len(found) == 1 else None
 
 
@@ -222,7 +239,11 @@ def _final_files_of(run: RunHandle, view: "RunView", dag: "DagView") -> Iterator
             if (data := loader.load(pickles.pop(name, b""))) is not None:
                 makers = {file.key: task for (_, task, _), files in sorted(entries_of(data).items()) for file in files}
                 files = find_outputs(data, ALL)[0].values() if value_of(data) is data else outputs_of(data, name)
-                yield from ((f"{file.volume.url.rstrip('/')}/{file.key}", makers[file.key] in kept) for file in files)
+                temporary = temporary_keys(data)
+                for file in files:
+                    place = f"{file.volume.url.rstrip('/')}/{file.key}"
+                    if file.key not in temporary or os.path.exists(place):
+                        yield place, makers[file.key] in kept
 
 
 def _task_results(
