@@ -330,6 +330,7 @@ def main(result_path: str) -> None:
         result = str(problem)
         if (cause := problem.__cause__) is not None:
             traceback.print_exception(cause)
+    observer.forget_imports()  # They have their original paths, but come from the snapshot.
     Path(result_path).write_bytes(pickler.dump_simple((result, observer.end())))
     for stream in (sys.stdout, sys.stderr):
         stream.flush()

@@ -279,6 +279,10 @@ class Observer:
         self._packages = {}
         return known
 
+    def forget_imports(self) -> None:
+        """The modules that were imported so far do not count. The files that these modules have read still do."""
+        self._events[:] = [each for each in self._events if each.kind is not Kind.MODULE]
+
     def clear_code(self) -> None:
         """Forget the code of all tasks."""
         self._codes.clear()

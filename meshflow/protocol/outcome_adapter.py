@@ -48,6 +48,7 @@ _NOTE_STARTS = {
     Topic.ONE_ARGUMENT: "note: several options have reached a program as one argument, from ",
     Topic.MISSING_VALUE: "note: None or NaN has reached a command as a word, from ",
     Topic.FOLDER: "note: tasks have used relative paths in ",
+    Topic.OWN_COPY: "note: tasks have used the project's path on the own disks of other hosts: ",
     Topic.VERSIONS: "note: kept results were made with ",
     Topic.UNDECLARED: "note: traced commands have read undeclared files, such as ",
     Topic.UNTRACED: "note: some results cannot be kept, because ",
@@ -62,6 +63,7 @@ _NOTE_STARTS = {
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (
     Topic.TWICE,
+    Topic.OWN_COPY,
     Topic.DROPPED,
     Topic.CHANGED_INPUTS,
     Topic.LOST_PATHS,

@@ -1,6 +1,6 @@
 """The files of a step: their names with the values of an attempt, and the working folder that has them."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from meshflow.config.spelling import unspelled
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.task_data import MultiTaskData
+from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.tasks.file_names import EmptyValue, FileName
 from meshflow.tasks.output_marks import (
     OptionalInputs,
@@ -72,6 +72,11 @@ class StagedStep(CallableStep):
     def has_files(self) -> bool:
         """Whether it declares inputs or outputs, and therefore works in a separate folder."""
         return bool(self._inputs or self._outputs or self._log)
+
+    def reachable_values(self, datasets: Iterable[TaskData]) -> Sequence[object]:
+        """The declaration of an input gives no code the path of the original."""
+        _, *given = super().reachable_values(datasets)
+        return ({name: value for name, value in vars(self).items() if name != "declared_inputs"}, *given)
 
     def _used_folders(self) -> list[tuple[str, bool, bool]]:
         path, reads, writes = folder_of(self._volume), bool(self._inputs or self._searched), self._outputs or self._log

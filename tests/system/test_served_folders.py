@@ -180,7 +180,7 @@ def flow(is_absolute: bool = False):
     assert project.files()["saved.txt"] == "saved"
 
 
-@pytest.mark.parametrize("step", ["prefix", "opened", "searched", "labelled"])
+@pytest.mark.parametrize("step", ["prefix", "opened", "searched", "labelled", "passed"])
 def test_an_outdated_input_outside_and_a_missing_folder_give_no_result(project, step):
     index = f"/tmp/{project.name.replace(' ', '')}"
     flow = f"""
@@ -191,6 +191,10 @@ labelled = ShellTask("labelled", "cat $ref > out", **files)
 def opened():
     Path("out").write_text(Path("{index}.fa").read_text())
 @task(**files)
+def passed(ref):
+    import subprocess
+    subprocess.run(["cp", ref, "out"])
+@task(**files)
 def searched():
     Path("out").write_text(str([*HERE.glob("data/*")]))
 @workflow(cache=True)
@@ -200,7 +204,7 @@ def flow(index: str = "{index}"):
     reference = f"../{os.path.basename(index)}.fa"
     project.write({"flow.py": flow, reference: "new", "data/a": ""})
     project.write({"readme": "", reference: "old"}, "other")
-    if step == "labelled":
+    if step in ("labelled", "passed"):
         project.submit()
         assert project.files()["out"] == "new"
     else:
@@ -319,3 +323,23 @@ def flow():
     assert " failed" not in project.meshflow("logs", "--follow")
     assert (project.files()["1.out"], project.files()["2.out"]) == ("1\n", "2\n")
     assert (other / "began").read_text() == "\n\n"
+
+
+def test_a_watch_that_reads_nothing_of_its_project_outlives_its_host(mesh, project):
+    flow = """
+import helper
+HERE = Path(__file__).resolve().parent
+@workflow
+def outliving(name: str):
+    ShellTask("write", "touch /tmp/outlived", queue="other")(after=task(helper.first)())
+"""
+    project.write({"flow.py": flow, "helper.py": "def first(): pass"})
+    project.meshflow("schedule", "watch", "/tmp/$name.late", "./flow.py", "--quiet-for", "0.1s")
+    (home := mesh.nodes[1]).kill()
+    try:
+        for host in project.hosts.values():
+            (host.tmp / "a.late").touch()
+        eventually((project.hosts["other"].tmp / "outlived").exists, "the run has ended")
+    finally:
+        home.start()
+        home.await_ready()
