@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from json.encoder import encode_basestring_ascii
 from types import FrameType
 from typing import Any
 
@@ -116,7 +117,12 @@ class FolderCheck:
         """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any.
         `error_text` is the `foreign_text` of its failure, if the paths in that text refer to this folder."""
         outcome = ended.outcome
-        if note := self._own_copy_note(ended.dependencies, run, ask):
+        record, roots = ended.dependencies, importer.active.origin.roots if importer.active else ()
+        # A quick test, as in `may_have`: a record that is not compressed has its paths as texts of JSON.
+        may_name_project = roots and (
+            record[:1] not in b"[" or encode_basestring_ascii(roots[0])[:-1].encode() in record
+        )
+        if may_name_project and (note := self._own_copy_note(record, run, ask)):
             outcome = outcome.with_notes([note])
         may_miss = error_text and (outcome.cause is Cause.COMMAND_FAILED or _MISSING.search(error_text))
         if may_miss and WORKING_FOLDER in error_text:
