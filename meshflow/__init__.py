@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from meshflow.containers.container_task import ContainerTask
     from meshflow.core.notices import Notice
     from meshflow.core.reasons import Reason
-    from meshflow.errors import MeshflowError
+    from meshflow.errors import MeshflowError, TaskFailed
     from meshflow.executor import Executor
     from meshflow.models.action import Action
     from meshflow.models.wiring import Handle
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.handle import RunHandle
     from meshflow.session.runs.results import RunFailed
+    from meshflow.tasks.call_handle import wait
     from meshflow.tasks.code_task import FunctionTask
     from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
@@ -90,6 +91,7 @@ __all__ = [
     "Schedules",
     "ShellTask",
     "State",
+    "TaskFailed",
     "TaskFunction",
     "ValueRefused",
     "Volume",
@@ -110,6 +112,7 @@ __all__ = [
     "shared_client",
     "task",
     "temp",
+    "wait",
     "workflow",
 ]
 
@@ -128,7 +131,7 @@ _NAMES = {
     "containers.container_task": "ContainerTask",
     "core.notices": "Notice",
     "core.reasons": "Reason",
-    "errors": "MeshflowError",
+    "errors": "MeshflowError TaskFailed",
     "executor": "Executor",
     "models.action": "Action",
     "models.wiring": "Handle",
@@ -147,6 +150,7 @@ _NAMES = {
     "session.connection.mesh": "NoMesh",
     "session.runs.handle": "RunHandle",
     "session.runs.results": "RunFailed",
+    "tasks.call_handle": "wait",
     "tasks.code_task": "FunctionTask",
     "tasks.function_task": "TaskFunction task",
     "tasks.output_marks": "directory optional temp",

@@ -182,6 +182,11 @@ class TaskReturnActionInvalid(WorkflowError):
     """A task returned something that is neither None nor an Action."""
 
 
+class TaskFailed(WorkflowError):
+    """A called task has no result, and no exception of its own: it has crashed, timed out or was cancelled, or its
+    command has failed."""
+
+
 class RequestFailed(UsageError):
     """The run has refused a request of its task."""
 

@@ -67,6 +67,7 @@ class Fingerprints:
     def __init__(self, context: Context | None = None, environment_of: Callable[[Any], str] = lambda _: "") -> None:
         self._environment_of = environment_of
         self._describer = Describer()
+        self._max_explained = _MAX_EXPLAINED
         self._context = {name: digest_of(value) for name, value in (context or {}).items()}
         self.salt = _salt(PYTHON, self._context)
         """A text that is different for each context."""
@@ -74,6 +75,18 @@ class Fingerprints:
         self._receipts: dict[tuple[tuple[str, str], ...], dict[str, str]] = {}
         self._tasks: list[Task] = []
         """Those that were described, so that no other object gets the id of one of their attributes."""
+
+    @classmethod
+    def for_calls(cls, context_digests: Mapping[str, str], environment_of: Callable[[Any], str]) -> "Fingerprints":
+        """Those for tasks that a task calls, with the `context_digests` of the submission, and without ingredients."""
+        found = cls(None, environment_of)
+        found._context, found.salt, found._max_explained = dict(context_digests), _salt(PYTHON, context_digests), 0
+        return found
+
+    @property
+    def context_digests(self) -> dict[str, str]:
+        """The digest of each part of the context."""
+        return self._context
 
     @property
     def ingredients(self) -> Ingredients:
@@ -113,7 +126,7 @@ class Fingerprints:
     def _compute(self, task: Task) -> Fingerprint:
         content, environment, reach = task.made_of(), self._environment(task), task._command_reach()
         context = reaching(self._context | environment, reach)
-        ingredients = self._ingredients(task, content, context) if len(self._cache) < _MAX_EXPLAINED else {}
+        ingredients = self._ingredients(task, content, context) if len(self._cache) < self._max_explained else {}
         lists = OF_LISTS + self._describer.digest(content.pop(LISTS))[:_DIGITS] if LISTS in content else ""
         parts = [*content.items(), *environment.items()]
         digest = whole = self._describer.digest((self.salt, type(task), parts))[:_DIGITS] + lists

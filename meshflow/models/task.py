@@ -140,6 +140,9 @@ class BaseTask:
     _job_role = "function"
     """What it runs: a `function` of the user, a `command`, or only something `builtin`."""
     _starts_run = False
+    _may_call = False
+    """Whether its code may call tasks (`calling.py`)."""
+    _is_wait = False
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False

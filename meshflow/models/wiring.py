@@ -8,7 +8,7 @@ Invariants:
 """
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -25,7 +25,7 @@ from meshflow.sources.state.changed_globals import UsedGlobals
 T_co = TypeVar("T_co", covariant=True)
 
 _WHOLE_HINT = "pass it whole to a task that does this"
-_BRANCH_HINT = "pass it to a task that does this and chooses its successors by Action.of(value, limit=[...])"
+_BRANCH_HINT = "decide in a @task, which may call other tasks and use their values, as in `if check(x).result():`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,21 @@ class Handle(Generic[T_co]):
         parts = key if isinstance(key, tuple) else (key.start, key.stop, key.step) if isinstance(key, slice) else [key]
         if any(isinstance(each, Handle) for each in parts):
             self._refuse("indexed with another result", "pass both to a task that does this")
+        return self._part(key)
+
+    def _part(self, key: object) -> "Handle[Any]":
         return type(self)(self._name, self._wiring, (*self._path, key))
+
+    def result(self) -> T_co:
+        """In a task: wait for the call, and return its result or raise its error."""
+        self._refuse("read", _BRANCH_HINT)
+
+    def cancel(self) -> None:
+        """In a task: end the call early."""
+        self._refuse("cancelled", _BRANCH_HINT)
+
+    def __await__(self) -> Generator[Any, None, T_co]:
+        self._refuse("awaited", _BRANCH_HINT)
 
     def __iter__(self) -> Iterator[Any]:
         if (count := unpacked_count(sys._getframe(1))) is None:
@@ -375,7 +389,8 @@ class Wiring:
             self._has_warned = True
             print(
                 f"warning: {site.guarded_at}: `except` and `else` do not see whether task {task!r} fails, which runs "
-                "later; catch the error in the task, or use retries=, after=, `finally` or always=True",
+                f"later; move the `try` into a @task, and call {task}(...).result() there; or use retries=, after=, "
+                "`finally` or always=True",
                 file=sys.stderr,
             )
         return site.is_cleanup

@@ -67,6 +67,7 @@ from meshflow.protocol.member import NO_STORE, STARVED
 from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.parts import DATA
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
@@ -568,9 +569,9 @@ class NodeLoop:
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """A task has sent a request to the store. It may only use the definition, the document and the results of its
         own run, and the cache."""
-        is_notebook = isinstance(request, PutBlob) and request.key.startswith(NOTEBOOKS)
+        is_for_run = isinstance(request, PutBlob) and request.key.startswith((NOTEBOOKS, DATA))
         is_own = isinstance(request, GetBlob) and request.key.startswith(("workflow", *RESULT_PREFIXES))
-        if isinstance(request, GetBlob | PutBlob) and (is_notebook or is_own):
+        if isinstance(request, GetBlob | PutBlob) and (is_for_run or is_own):
             return self._read(attempt, call, replace(request, run=workflow_of(attempt.run)))
         if isinstance(request, GetBlob | PutBlob):
             self._cache.perform(attempt, call, request)

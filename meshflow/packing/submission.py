@@ -365,6 +365,7 @@ def _definition(
         fingerprints={each.name: fingerprints.for_cache(each) for each in tasks if each.job_options.cache},
         series=series,
         setting_of=setting_of,
+        context=fingerprints.context_digests,
     )
     is_complete = code.snapshot is not None and not code.snapshot.left_out
     spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)

@@ -10,7 +10,7 @@ from typing import Any, get_args
 
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.folders import BoundFolder
-from meshflow.protocol.jobs import BatchJob, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
+from meshflow.protocol.jobs import BatchJob, CalledAs, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.native import refuse
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, msgspec
@@ -46,6 +46,7 @@ class FlatJob(Struct, tag=45):
     refused_grade: int = 0
     is_resumable: bool = False
     folders: tuple[BoundFolder, ...] = ()
+    called: CalledAs | None = None
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -69,9 +70,9 @@ def flatten(job: Job) -> FlatJob:
 def job_row(job: Job) -> tuple[Any, ...]:
     """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    if row[-1]:
+    if row[-1] or row[-2]:
         return row
-    return row[:-1] if any(row[-5:]) else row[:-5] if job.needs else row[:-6]
+    return row[:-2] if any(row[-6:]) else row[:-6] if job.needs else row[:-7]
 
 
 def unflatten(flat: FlatJob) -> Job:

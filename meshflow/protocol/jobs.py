@@ -31,6 +31,16 @@ class Input(Struct, tag=44):
     """For a split that follows this parent: the number of its instances, whose results are left out."""
 
 
+class CalledAs(Struct, tag=199):
+    """What a task that another task has called needs to know (`core/run/task_calls.py`)."""
+
+    name: str
+    """Its local name. The inputs of the job, and `InstanceJob.mapped`, have local names too."""
+    path: str
+    key: str
+    """The key of its call."""
+
+
 class _Job(Struct, kw_only=True, tag_field="kind"):
     """What all kinds have. The methods are those of a job with one attempt, and without code or inputs."""
 
@@ -97,6 +107,8 @@ class _DagJob(_Job, kw_only=True):
     """The tasks of its dag that must not take their results from the cache."""
     folders: tuple[BoundFolder, ...] = ()
     """Those of its dag."""
+    called: CalledAs | None = None
+    """None: the task is part of its dag. Packs and chains have only such tasks."""
 
     @property
     def payloads(self) -> tuple[str, ...]:

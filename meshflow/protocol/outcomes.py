@@ -26,6 +26,8 @@ class Cause(Enum):
     """The result is from the cache, or from the receipt of a step."""
     REUSED = "reused"
     """The result is from the run that this run retries."""
+    FORWARDED = "forwarded"
+    """Only in a report: the task has returned the handle of its call with the key `Outcome.task`."""
 
     # The task has not started, and will not start.
     LEFT_OUT = "left_out"
@@ -70,6 +72,8 @@ class Cause(Enum):
     """The lifetime of the node has ended, and the next attempt asks for more time."""
     INTERRUPTED = "interrupted"
     """A task with `resumes` was preempted, and can continue from its checkpoint."""
+    ABANDONED = "abandoned"
+    """The caller of the task has cancelled its call, or has ended."""
 
     # A run has ended.
     TASK_FAILED = "task_failed"

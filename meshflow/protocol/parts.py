@@ -98,6 +98,15 @@ def write(run: RunId, key: str, head: Head, piece: Callable[[int, int], bytes]) 
     return None if answer is True else _refusal(answer)
 
 
+def write_data(run: RunId, key: str, content: memoryview) -> Steps[Refused | None]:
+    """Save data of a run, in parts if it is large. Returns the reason if this is not possible."""
+    if is_in_parts(run, key, len(content)):
+        head = Head(key, len(content))
+        return (yield from write(run, key, head, lambda start, size: bytes(content[start : start + size])))
+    (answer,) = yield (PutBlob(run, key, bytes(content)),)
+    return answer if isinstance(answer, Refused) else None
+
+
 def read(run: RunId, head: Head, consume: Callable[[bytes], object]) -> Steps[bool]:
     """Pass the parts of a value to `consume`, in order. Returns whether all were there."""
     for part, _, size_bytes in head.parts():

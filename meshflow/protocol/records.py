@@ -295,6 +295,28 @@ class ValuesLost(Struct, tag=73):
     """The results are not lost, but outdated: this task before them has made its temporary outputs differently."""
 
 
+class TaskCalled(Struct, tag=190):
+    """A running task has made a call. With this entry, the tasks of the call become tasks of the run, in their order
+    after all others."""
+
+    caller: int
+    key: str
+    """A digest of the code and the arguments, and the count among equal calls. All attempts share it."""
+    site: str
+    """The same without the code."""
+    spec: bytes
+    """The encoded `DagSpec` of the call."""
+    payloads: dict[str, bytes]
+    arguments: dict[str, int]
+    """For each placeholder among the tasks of `spec`, the task of the run that it stands for."""
+    names: tuple[str, ...]
+    """The names of the other tasks in the run."""
+    label: str = ""
+    """The arguments, for people."""
+    is_cleanup: bool = False
+    """Whether its tasks run after a stop, and after the end of their caller."""
+
+
 class StopAsked(Struct, tag=63):
     """The run was asked to end early; with `Stop.NONE`, it goes on, and only its final state is set."""
 
@@ -364,6 +386,7 @@ SingleEntry = (
     | TasksQueued
     | TaskStarted
     | TaskEnded
+    | TaskCalled
     | ValuesLost
     | StopAsked
     | DagStarted

@@ -7,6 +7,7 @@ from typing import Any, Unpack
 
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
+from meshflow.models.calling import callable_in_tasks
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
@@ -117,6 +118,7 @@ class CheckpointSearch(FileFinder):
         return Action(data)
 
 
+@callable_in_tasks
 def find_files(
     pattern: str | os.PathLike[str],
     /,

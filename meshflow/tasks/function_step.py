@@ -35,6 +35,7 @@ class FunctionStep(Step):
     for the names of files.
     """
 
+    _may_call = True
     KINDS = ("code",)
     _takes_values = False
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, cast,
 
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
+from meshflow.models.calling import callable_in_tasks
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import TaskVariables
 from meshflow.models.option_table import OPTIONS, For, named_options, names_for, read_options
@@ -59,6 +60,8 @@ _SPELLINGS = {
 
 class DecoratedTask(WiredTask):
     """Calls a function, whose arguments may contain results of other tasks, and passes on its result."""
+
+    _may_call = True
 
     def __init__(
         self,
@@ -273,6 +276,7 @@ class TaskFunction(Generic[T]):
             )
         return self.function, {name: value for name, value in self._options.items() if name in allowed}
 
+    @callable_in_tasks
     def __call__(self, /, *arguments: Any, **keywords: Any) -> TableHandle[T]:
         """Create a task for this call, in the dag of the running workflow function. It also waits for the handles in
         `after=`, unless the function takes this keyword itself.
@@ -292,6 +296,7 @@ class TaskFunction(Generic[T]):
         task._share_limit(_name_of(self.function))
         return as_table(wiring.order(wiring.add(task, parents), after))
 
+    @callable_in_tasks
     def map(self, /, *lists: Any, **keywords: Any) -> TableHandle[list[T]]:
         """Create a task for each element of a list that is only known during the run: `fit.map(files)`.
 
@@ -337,7 +342,7 @@ class TaskFunction(Generic[T]):
         if wiring is None:
             raise UsageError(
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
-                f"@workflow, or call the function itself, which is {self.name}.function"
+                f"@workflow or @task, or call the function itself, which is {self.name}.function"
             )
         if isinstance(function := self._unbound()[0] if self._is_bound else self.function, FunctionType):
             wiring.record_call(self.name, function)

@@ -111,7 +111,7 @@ class Mappable(WiredTask):
         rows = list(zip(*lists, strict=True))
         if all(map(random_streams.are_leaves, lists)):
             return rows
-        return [*map(functools.partial(_with_own_streams, random_streams.UseCounter()), rows)]
+        return [*map(functools.partial(with_own_streams, random_streams.UseCounter()), rows)]
 
     def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
         """`numbers` are those of the instances whose results are in the lists of the other mapped parents.
@@ -258,7 +258,7 @@ def row_identity(row: tuple[Any, ...], files: _Files) -> tuple[Any, ...]:
     return (*row, sorted({(file.key, file.sha256) for each in files.values() for file in each})) if files else row
 
 
-def _with_own_streams(uses: random_streams.UseCounter, row: tuple[Any, ...]) -> tuple[Any, ...]:
+def with_own_streams(uses: random_streams.UseCounter, row: tuple[Any, ...]) -> tuple[Any, ...]:
     """The row, with other streams of the random generators that earlier rows have."""
     if not (found := [each for cell in row for each in random_streams.generators_in(cell)]):
         return row

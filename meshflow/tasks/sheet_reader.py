@@ -11,6 +11,7 @@ from typing import Any, Unpack
 from meshflow.errors import UsageError
 from meshflow.labels import label_of
 from meshflow.models.action import Action
+from meshflow.models.calling import callable_in_tasks
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
@@ -98,6 +99,7 @@ def _is_of_project(text: str, whole: str, wiring: Wiring) -> bool:
     return is_plain(text) and (whole == in_project or is_found)
 
 
+@callable_in_tasks
 def read_rows(
     path: str | os.PathLike[str],
     /,

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 from meshflow.errors import TaskReturnActionInvalid, UsageError
 from meshflow.interpreter import annotations
+from meshflow.models import calling
 from meshflow.models.action import Action
 from meshflow.models.coroutines import completed
 from meshflow.models.task_data import RETURNED
@@ -34,6 +35,8 @@ def action_of(task: str, value: object) -> Action:
         TaskReturnActionInvalid: it is an Action that was not made by `Action.of`.
     """
     value = completed(value)
+    if calling.caller is not None:
+        value = calling.caller.finish(value)
     if not isinstance(value, Action):
         return Action.of(value)
     if RETURNED not in value.data:

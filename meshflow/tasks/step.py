@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, Unpack
 from meshflow.errors import UsageError
 from meshflow.models import job_needs
 from meshflow.models.action import Action
+from meshflow.models.calling import callable_in_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.option_table import For, named_options, names_for, read_options
@@ -222,6 +223,7 @@ class Step(StagedStep):
         options = with_defaults(defaults, {"env": self._own_env})
         return self._changed(self.name, {name: options[name] for name in defaults if name not in given})
 
+    @callable_in_tasks
     def __call__(self, /, *rows: Any, **values: Any) -> TableHandle[Any]:
         """Create a task for this step, in the dag of the running workflow function. Its result is its row.
 
@@ -234,6 +236,7 @@ class Step(StagedStep):
         """
         return self._wire(rows, values, is_mapped=False)
 
+    @callable_in_tasks
     def map(self, /, *lists: Any, **values: Any) -> TableHandle[list[Any]]:
         """Create a task for each row of a list. Several lists are joined by position. Keyword arguments are values for
         all rows. Raises as a call."""

@@ -69,7 +69,7 @@ def test_a_job_has_all_that_is_needed_to_run_it_and_its_start_is_logged() -> Non
         attempt=attempt(1), name="b", workflow="w", queue="gpu", payload="code of b", inputs=inputs, timeout_s=5.0
     )
     assert driven.write().entries == [TaskStarted(1, 1, 1, ANN)]
-    assert driven.owner.codes["code of b"] == b"code of b"
+    assert driven.owner.codes_of(job)["code of b"] == b"code of b"
 
 
 def test_at_most_once_job_is_sent_only_after_its_start_is_logged() -> None:

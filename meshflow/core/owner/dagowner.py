@@ -8,11 +8,12 @@ attempts.py         starting and ending attempts
 reports.py          what the reports of nodes mean
 liveness.py         attempts that are lost or stuck
 takeover.py         the attempts of earlier owners
+call_handler.py     tasks that call tasks
 dag_writer.py       when the log is written
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
@@ -20,6 +21,7 @@ from meshflow.core.dispatch.host_faults import Blames
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.blob_tracker import BlobTracker
+from meshflow.core.owner.call_handler import CallHandler
 from meshflow.core.owner.dag_writer import DagWriter
 from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.liveness import Liveness
@@ -60,8 +62,8 @@ class DagOwner:
         blames: Blames | None = None,
     ) -> None:
         self.run, self.parent, self.fold, self.log = record.run, workflow_of(record.run), fold, log
-        self.codes = definition.payloads
-        """The pickled code of its tasks, by digest."""
+        self._payloads = definition.payloads
+        self._calls: CallHandler | None = None
         self._record, self._dispatcher, self._settings = record, dispatcher, settings
         self._has_needs = definition.spec.has_needs
         self._placement_revision = 0
@@ -79,6 +81,16 @@ class DagOwner:
         receipts = self._reports.receipts
         self.liveness = Liveness(scheduler, attempts, self._takeover, placement, dispatcher, receipts, settings)
         self.writer = DagWriter(record, scheduler, dispatcher, receipts, blobs, ranking, names, settings)
+
+    @property
+    def calls(self) -> CallHandler:
+        """It is made when a task calls a task."""
+        self._calls = self._calls or CallHandler(self.scheduler, self._attempts, self._dispatcher, self._settings)
+        return self._calls
+
+    def codes_of(self, job: DagJob) -> Mapping[str, bytes]:
+        """The pickled code by digest, among it that of a job."""
+        return self._payloads if job.called is None else self.fold.calls.of_task[job.attempt.task].payloads
 
     # --- input ---
 
@@ -143,7 +155,10 @@ class DagOwner:
 
     def slots_in_use(self, waiting: Iterable[int]) -> Counter[str]:
         """The number of its running tasks by queue, without the tasks that are `waiting` and have lent their slots."""
-        shapes, lending = self.fold.tasks.shapes, dict.fromkeys(waiting)
+        shapes, lending = (
+            self.fold.tasks.shapes,
+            dict.fromkeys([*waiting, *(self._calls.waiters if self._calls else ())]),
+        )
         return Counter([shapes[task].queue for task in self.fold.started_on if task not in lending])
 
     @property
@@ -152,7 +167,7 @@ class DagOwner:
         stands for one of them."""
         lines = []
         for task in () if PAUSED in self.scheduler.suspensions else self.fold.unsplit():
-            spec = self.fold.spec.tasks[task]
+            spec = self.fold.spec_of(task)
             if not spec.limit and not requirements(spec.queue, spec.needs, spec.at_most_once).needs_permanent_node:
                 count = self.fold.ready_rows(task, self._reports.list_lengths)
                 lines.append((spec.queue, spec.needs, max(0, count - 1)))
@@ -162,7 +177,7 @@ class DagOwner:
         """Of the tasks that the dispatcher has given to a node, those that are still queued, and still have the `needs`
         that the node has reserved. A task whose needs have changed is queued again."""
         queued = self.scheduler.states.select(tasks, QUEUED)
-        if not self._has_needs and not self.fold.needs.own:
+        if not self._has_needs and not self.fold.needs.own and not self.fold.calls.callers:
             return queued
         changed = {task: None for task in queued if self.placement.probes.needs(task) != needs}
         self.scheduler.requeue([*changed])
@@ -173,7 +188,7 @@ class DagOwner:
         jobs: list[DagJob] = []
         for prepared in self._jobs.make(tasks, pack_size, self._dispatcher.members, to):
             self.blobs.note_sent(prepared.parent_inputs, to)
-            self._attempts.start(prepared, to, self.codes, now)
+            self._attempts.start(prepared, to, self.codes_of(prepared.job), now)
             if not prepared.waits:
                 jobs.append(prepared.job)
         return jobs
@@ -191,6 +206,8 @@ class DagOwner:
         if self._placement_revision != fits.revision + faults.revision:
             self._placement_revision = fits.revision + faults.revision
             self.scheduler.requeue_all()
+        if self.fold.calls.changed:
+            self.calls.advance()
         self.scheduler.release_due(now)
         if ranks := self._ranking.update(now):
             self._dispatcher.rerank(self.run, ranks)

@@ -8,6 +8,7 @@ from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.task_placement import TaskPlacement
+from meshflow.core.run.called_jobs import called_job
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
@@ -80,10 +81,16 @@ class JobFactory:
         persist = (spec.persist or spec.at_most_once) and spec.splits is None
         fields = self._fields(task, inputs, persist=persist)
         needs, timeout_s = self._probes.needs(task), spec.timeout_s
+        job: SingleJob
         if mapped := run.mapped_name(task):
             is_reusing = mapped in run.spec.reusing
-            return InstanceJob(**fields, needs=needs, mapped=mapped, timeout_s=timeout_s, is_reusing=is_reusing)
-        return TaskJob(**fields, needs=needs, initial=initial, timeout_s=timeout_s)
+            job = InstanceJob(**fields, needs=needs, mapped=mapped, timeout_s=timeout_s, is_reusing=is_reusing)
+        else:
+            job = TaskJob(**fields, needs=needs, initial=initial, timeout_s=timeout_s)
+        if task not in run.calls.of_task:
+            return job
+        call = run.calls.of_task[task]
+        return called_job(job, call.local_names, run.calls.path_of(task, job.name), call.key)
 
     def _pack(self, tasks: Sequence[int], inputs: tuple[Input, ...], initial: Value | None) -> PackJob:
         first, more = tasks[0], tuple(tasks[1:])

@@ -693,8 +693,8 @@ def _messages(
         needed: dict[str, bytes] = {}
         if unknown := [digest for digest in job.payloads if digest not in known]:
             known.update(dict.fromkeys(unknown))
-            dag = dags[job.attempt.run]
-            needed = {digest: dag.codes[digest] for digest in dispatcher.codes_to_send(to, unknown)}
+            own = dags[job.attempt.run].codes_of(job)
+            needed = {digest: own[digest] for digest in dispatcher.codes_to_send(to, unknown)}
             more_bytes += sum(map(len, needed.values()))
         if batch and size_bytes + more_bytes > _MAX_MESSAGE_BYTES:
             messages.append(Send(to, Work(tuple(batch), codes, backlog, priority)))

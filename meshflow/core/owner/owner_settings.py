@@ -14,6 +14,10 @@ class OwnerSettings(Struct):
     """Seconds without any news about attempts after which their node is asked. Above the worker's `holding_s`."""
     max_losses: int = 10
     """A task fails after this number of lost attempts, because it may be the reason why its nodes died."""
+    max_called_tasks: int = 100_000
+    """The number of tasks that the tasks of a dag run may call. It ends an endless loop."""
+    max_call_depth: int = 200
+    """How deeply calls may be nested. Each waiting caller keeps a process."""
     keep_s: float = 60.0
     """Seconds that a dag run which does not complete waits at its end, until nodes have saved the large values in the
     store that a retry needs."""

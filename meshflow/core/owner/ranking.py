@@ -35,6 +35,9 @@ _SMALL_SIZE, _SIZE_PER_PAYLOAD = 500, 20
 _TINY_S = 0.002
 """Ranks would cost a notable part of tasks with a shorter mean duration."""
 
+_CALL_RANK_S = 1e9
+"""More than the rank of any task that was not called."""
+
 _WORTH_S = 0.1
 """The durations of a run are not kept if all its tasks were shorter."""
 
@@ -67,7 +70,7 @@ class Ranking:
         self._earlier = earlier
         self._durations: Durations | None = None
         self._paths: Paths | None = None
-        self._has_choice = False
+        self._has_choice = self._has_calls = False
         is_cheap = self._size <= _SMALL_SIZE + _SIZE_PER_PAYLOAD * len(definition.payloads)
         is_wanted = is_cheap or earlier or fold.spec.has_needs
         self._computed_at = -math.inf if is_wanted else math.inf
@@ -109,6 +112,9 @@ class Ranking:
 
     def update(self, now: float) -> Ranks | None:
         """The new ranks, if it is time for some."""
+        if self._fold.calls.callers and not self._has_calls:
+            self._has_calls, self.ranks = True, self._with_calls(self.ranks)
+            return self.ranks
         if not self._has_choice or (self._durations is not None and not self._durations.is_outdated):
             return None
         self._computed_at = min(self._computed_at, now)
@@ -119,8 +125,18 @@ class Ranking:
         durations.update()
         behind_s, mapped_of = self.paths.behind(durations.expected_s), self._fold.mapped_of
         self.ranks = lambda tasks: [durations.expected_s(task) + behind_s[mapped_of(task)] for task in tasks]
+        if self._has_calls:
+            self.ranks = self._with_calls(self.ranks)
         self._computed_at = now
         return self.ranks
+
+    def _with_calls(self, ranks: Ranks | None) -> Ranks:
+        """Each waiting caller keeps a process, so the deepest calls go first."""
+
+        def rank(task: int) -> float:
+            return self._fold.calls.depth_of(task) * _CALL_RANK_S or (ranks([task])[0] if ranks else 0.0)
+
+        return lambda tasks: [*map(rank, tasks)]
 
     def save_requests(self, workflow: str, wall_at: float) -> Sequence[Request]:
         """The requests that keep the durations for the next run."""

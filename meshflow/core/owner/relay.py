@@ -26,6 +26,7 @@ from meshflow.protocol.outcome_adapter import signal_arguments
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL
 
 _FAILURES = (State.FAILED, State.ABORTED)
 _FORWARDED = ("start_dag", "join_dags", "stop_dag", "stop_workflow", "is_dag_completed", "is_aborted")
@@ -90,6 +91,10 @@ class Relay:
         if signal.action == CONFIRM:
             if self._is_current(signal.key):  # This owner may be outdated too, which the log shows.
                 self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))], checks_ownership=True)
+            return []
+        if signal.action in (CALL, AWAIT_CALLS):
+            if (task := task_of(signal.key)) is not None and self._is_current(signal.key):
+                self.dag.calls.signal(sender, signal, task)
             return []
         if signal.action == "flush":
             self.dag.writer.write_provenance(None)
@@ -156,7 +161,8 @@ class Relay:
         """The log contains `batch`. Only now are problems reported, because an outdated owner must not end the workflow
         run."""
         ends = [entry for entry in batch.entries if isinstance(entry, TaskEnded) and not entry.retry]
-        failed = [end.task for end in ends if end.state in _FAILURES]
+        called = self.dag.fold.calls.of_task  # Their callers decide whether the run fails.
+        failed = [end.task for end in ends if end.state in ((State.ABORTED,) if end.task in called else _FAILURES)]
         self._is_failure_logged |= any(task not in self.dag.fold.missing.tolerated for task in failed)
 
     def flush(self, is_closed: bool, now: float) -> list[Effect]:

@@ -15,6 +15,7 @@ from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.remakes import Recall, Remakes
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_placement import TaskPlacement
+from meshflow.core.run.called_jobs import resolve_report
 from meshflow.core.run.chains import ChainLength
 from meshflow.core.run.packs import end_entry, split_completed
 from meshflow.core.run.retries import finished_entry, is_declined, out_of_memory_entry, retry_wait_s, returned_entry
@@ -94,6 +95,8 @@ class ReportHandler:
             if self._placement.folders:
                 self._placement.folders.note_files(task, sender, sum(report.files.values()))
         self._blobs.freed = sender
+        if self._fold.calls.callers:
+            report = resolve_report(report, self._fold.calls)
         end = finished_entry(report, self._fold, self._attempts.names.get(sender, sender))
         self._ranking.note_end(end)
         if end.state is State.COMPLETED:

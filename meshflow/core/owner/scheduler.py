@@ -7,7 +7,7 @@ Invariants:
 1. Every entry that changes a task goes through `record`, so the log, the fold and the states agree.
 2. Only a QUEUED task is sent. The dispatcher may still have entries of other tasks, which are skipped.
 3. The instances of a mapped task are UNLOGGED until the log has their split, so that a later owner gives them the same
-   numbers.
+   numbers. The same is true for called tasks.
 4. A later task of a chain (`chains.py`) is CHAINED on its node, and starts when the end of its parent is known. If it
    is returned or lost earlier, nothing has happened, and its next attempt has the same number.
 """
@@ -46,6 +46,7 @@ from meshflow.protocol.records import (
     PackEnded,
     PackStarted,
     Stop,
+    TaskCalled,
     TaskEnded,
     TasksQueued,
     TaskStarted,
@@ -70,7 +71,7 @@ class DagScheduler:
     def __init__(self, fold: DagRun, log: RunLog, active: ActiveAttempts, queueing: TaskQueueing) -> None:
         self.fold, self.log, self.active = fold, log, active
         self.states = TaskStates(_states_in_log(fold))
-        self.limits = Limits(fold) if fold.spec.limits else None
+        self.limits = Limits(fold) if fold.spec.limits or fold.calls.callers else None
         self.suspensions: dict[TaskState, None] = {}
         """The holds that apply to all tasks now: TAKEOVER and PAUSED."""
         self._queueing = queueing
@@ -100,6 +101,10 @@ class DagScheduler:
                     self.hold_until_logged(self.fold.instances(task))  # invariant 3
                 if task in self.fold.held:
                     self._prioritize(order.memory_blockers(self.fold, task), entry.value.holder)
+            case TaskCalled():
+                self.limits = self.limits or Limits(self.fold)
+                self.hold_until_logged(range(len(states.codes), self.fold.total_count))  # invariant 3
+                states.grow(self.fold.total_count)
             case ValuesLost(tasks=tasks):
                 states.move([each for each in states.select(tasks, ENDED) if not self._has_ended(each)], UPSTREAM)
         if step is not NOTHING:

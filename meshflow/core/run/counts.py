@@ -1,11 +1,13 @@
 """How far a run has come. Owners count with this for the records of runs, and clients for their views of the logs.
 
 A task is *done* if it has completed, was skipped, or has stopped itself. One that has failed or never started is not.
-A mapped task counts as one task until it has instances, and then as these.
+A mapped task counts as one task until it has instances, and then as these. A called task is done after a failure too,
+because its caller handles the failure.
 """
 
 from collections.abc import Collection
 
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.structs import Struct
 
@@ -13,6 +15,7 @@ _PRECEDENCE = (
     *(State.FAILED, State.LOST, State.ABORTED, State.RUNNING, State.QUEUED, State.WAITING),
     *(State.CANCELLED, State.STOPPED, State.COMPLETED, State.SKIPPED),
 )
+_FOR_CALLERS = (Cause.UPSTREAM_FAILED, Cause.ABANDONED)
 
 
 class Counts(Struct, frozen=False):
@@ -21,14 +24,16 @@ class Counts(Struct, frozen=False):
     total: int = 0
     done: int = 0
 
-    def end(self, entry: TaskEnded, *, is_mapped: bool) -> None:
+    def end(self, entry: TaskEnded, *, is_mapped: bool, is_called: bool = False) -> None:
         """A task has ended, and no further attempt follows."""
         if entry.rows:
             self.total += len(entry.rows) - 1
         elif entry.state is State.COMPLETED:
             self.done += not is_mapped or entry.rows is not None  # In a stopping run, a split makes no instances.
-        else:
-            self.done += entry.state is State.SKIPPED or (entry.state is State.STOPPED and entry.attempt > 0)
+        elif (cause := entry.facts and entry.facts.cause) is not Cause.RUN_STOPPED:
+            is_handed_over = is_called and (entry.state is State.FAILED or cause in _FOR_CALLERS)
+            has_stopped_itself = entry.state is State.STOPPED and entry.attempt > 0
+            self.done += entry.state is State.SKIPPED or has_stopped_itself or is_handed_over
 
     def reopen(self, *, has_instances: bool) -> None:
         """A task that was done runs again, because its value was lost."""

@@ -27,6 +27,8 @@ Invariants:
 12. The rows of a mapped task may have *links* to any instances of its parents, which are then the parents of its own.
 13. If a step makes its temporary outputs again (`temporaries.py`), the tasks behind it may be open again. So they and
     their parents keep their values and rows.
+14. The tasks that a task calls (`task_calls.py`) are tasks of the run. Their failures only block the tasks behind them:
+    their caller decides whether the run fails.
 
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
@@ -42,6 +44,7 @@ from meshflow.core.run.notes import merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
+from meshflow.core.run.task_calls import called_dag
 from meshflow.core.run.task_graph import TaskGraph
 from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
@@ -63,6 +66,7 @@ from meshflow.protocol.records import (
     State,
     Stop,
     StopAsked,
+    TaskCalled,
     TaskEnded,
     TasksQueued,
     TaskStarted,
@@ -187,16 +191,26 @@ class DagRun(TaskGraph):
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
-        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and task not in self._cleanups)
+        is_cleanup = task in self._cleanups or task in self.calls.cleanups
+        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and not is_cleanup)
 
     @property
     def is_cleaning_up(self) -> bool:
         """Whether the run is stopping, and only tasks with `always` are left."""
-        return self.stop is Stop.STOP and 0 < len(self._cleanups) == len(self.states) - self.done_count
+        open_count = len(self.states) - self.done_count - len(self.calls.cleanups)
+        return self.stop is Stop.STOP and 0 < len(self._cleanups) == open_count
 
     def _open_cleanups(self) -> list[int]:
         left = self._cleanups if self.is_cleaning_up else {}
-        return [task for task in left if all(parent not in left for parent, _ in self._parents[task])]
+        called = self.calls.cleanups if self.stop is Stop.STOP else {}
+        return [
+            *(task for task in left if all(parent not in left for parent, _ in self._parents[task])),
+            *(task for task in called if all(self._has_ended(parent) for parent, _ in self._parents[task])),
+        ]
+
+    def _has_ended(self, task: int) -> bool:
+        """As `_is_complete`, in a stopping run, which does not count the ends of instances."""
+        return all(self.states[each].is_final for each in (task, *self.instances(task)))
 
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
@@ -214,7 +228,7 @@ class DagRun(TaskGraph):
 
     def kind(self, task: int) -> object:
         """The properties that all tasks of a pack have in common."""
-        return (None if task in self._mapped else self._kind(task)) or task
+        return (None if task in self._mapped or task in self.calls.specs else self._kind(task)) or task
 
     def _kind(self, task: int) -> object:
         return kind_of(self.tasks.shapes[task], self.attempts[task], self._parents[task])
@@ -222,7 +236,7 @@ class DagRun(TaskGraph):
     def packs(self, tasks: Sequence[int], size: int) -> Iterable[Sequence[int]]:
         """Divide the tasks into packs of up to `size`. Most often all of them are of one kind, which is found out
         without a call for each."""
-        if size > 1 and tasks and not self._mapped and self._kind(tasks[0]) is not None:
+        if size > 1 and tasks and not self._mapped and not self.calls.specs and self._kind(tasks[0]) is not None:
             columns: tuple[Sequence[object], ...] = (self.tasks.shapes, self.attempts, self._parents)
             if all([each[task] for task in tasks].count(each[tasks[0]]) == len(tasks) for each in columns):
                 return [tasks[start : start + size] for start in range(0, len(tasks), size)]
@@ -243,7 +257,7 @@ class DagRun(TaskGraph):
     def ready_rows(self, task: int, lengths: Mapping[int, int]) -> int:
         """How many instances of a mapped task could run if it were split now, as far as this is known. `lengths` are
         those of the lists that tasks have returned."""
-        spec = self.spec.tasks[task]
+        spec = self.spec_of(task)
         sources = [parent for parent, _ in self._parents[task] if self.tasks.names[parent] in (spec.splits or ())]
         counts = [sum(self.states[each].is_final for each in self.instances(parent)) for parent in sources]
         counts += [lengths.get(parent, 0) for parent in sources if self.tasks.names[parent] in spec.follows]
@@ -294,6 +308,8 @@ class DagRun(TaskGraph):
                     if self._complete_isolated(tasks)
                     else merge_steps([self._end(end) for end in ends_of(entry)])
                 )
+            case TaskCalled():
+                return self._add_call(entry)
             case StopAsked():
                 return self._stop(entry.stop, entry.state, read_outcome(entry))
             case RunEnded(state=state):
@@ -310,6 +326,30 @@ class DagRun(TaskGraph):
             case _:
                 assert_never(entry)
         return NOTHING
+
+    def _add_call(self, entry: TaskCalled) -> Step:
+        dag = called_dag(entry, self.total_count, [self.tasks.names[task] for task in entry.arguments.values()])
+        tasks = self.calls.add(entry, dag, self.tasks.names[entry.caller]).tasks
+        inherited = self.profile_of(self.tasks.shapes[entry.caller])
+        self._profiles.update({code: profile or inherited for code, profile in dag.profiles.items()})
+        self._append(dag)
+        self._is_tolerant = True
+        self.counts.total += len(tasks)
+        self.states += [State.WAITING] * len(tasks)
+        for counts in (self.attempts, self._pending_parents, self._pending_children):
+            counts += [0] * len(tasks)
+        self._pending_children[dag.result] += 1  # A later call may get the result at any time.
+        for parent, child, _ in dag.edges:
+            self._pending_children[parent] += 1
+            self._pending_parents[child] += not self._is_complete(parent)
+        if self.stop is not Stop.NONE:
+            return Step(self.ready())
+        unblocked = [task for task in tasks if self._parents[task] and not self._pending_parents[task]]
+        for task in unblocked:
+            self._pending_parents[task] = 1
+        return merge_steps(
+            [Step(tuple([task for task in tasks if not self._parents[task]])), self._release_all(unblocked)]
+        )
 
     def _start(self, tasks: Sequence[int], attempt: int, epoch: int, node: NodeId) -> None:
         where, states, attempts, running = (attempt, epoch, node), self.states, self.attempts, State.RUNNING
@@ -340,7 +380,8 @@ class DagRun(TaskGraph):
         outcome = read_outcome(entry) if entry.facts or entry.reason else PLAIN  # Plain tasks make no call.
         if not entry.attempt and outcome.cause is Cause.LEFT_OUT:
             self.missing.left_out[task], self._is_tolerant = None, True
-        self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
+        is_called = task in self.calls.of_task
+        self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None, is_called=is_called)
         if outcome.notes:
             self._notes = merged(self._notes, outcome.notes)
         if entry.labels:
@@ -356,7 +397,7 @@ class DagRun(TaskGraph):
         if entry.rows is not None or is_renewed:
             entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None, inputs=None)
         self._become_final(entry)
-        if entry.state in _ENDS_RUN:
+        if entry.state in _ENDS_RUN and not (is_called and entry.state is State.FAILED):
             if is_more_severe(entry.state, self.end_state):  # Finding a label takes long in a large map.
                 self.end_state = entry.state
                 self.outcome = caused_by_task(self.tasks.names[task], self._label(task), entry.state, outcome)
@@ -364,8 +405,8 @@ class DagRun(TaskGraph):
                 return self._stop(Stop.STOP, self.end_state, self.outcome)
             self.missing.tolerated[task] = None
         elif self.stop is not Stop.NONE:
-            return Step(self.ready()) if self._cleanups else NOTHING
-        elif entry.state not in _UNLOCKS:
+            return Step(self.ready()) if self._cleanups or self.calls.cleanups else NOTHING
+        elif entry.state not in _UNLOCKS and not is_called:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
 
@@ -397,7 +438,8 @@ class DagRun(TaskGraph):
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
         ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
-        if self._keeps_ends or self._mapped or self._cleanups or not self.started_on.keys() >= ended.keys():
+        is_special = self._keeps_ends or self._mapped or self._cleanups or self.calls.callers
+        if is_special or not self.started_on.keys() >= ended.keys():
             return False
         if any(map(self._children.__getitem__, ended)) or any(map(self._parents.__getitem__, ended)):
             return False
@@ -421,6 +463,7 @@ class DagRun(TaskGraph):
             self.needs.note_raise(entry.task, entry.needs)
         elif entry.state is State.FAILED and not entry.is_excused:
             self.failures[entry.task] += 1
+            self.calls.supersede_failed(entry.task)
         # One that was given back before it started counts as neither. Its number is not used again: late words about it
         # must not be taken for words about another.
         self.states[entry.task] = State.QUEUED
@@ -431,6 +474,8 @@ class DagRun(TaskGraph):
         self.states[task] = entry.state
         self.ends[task] = entry
         self.done_count += 1
+        if self.calls.callers:
+            self.calls.note_end(entry, self.mapped_of(task))
         if entry.limit is not None:
             self._limits[task] = dict.fromkeys(entry.limit)
         if entry.value.holder:
@@ -511,8 +556,9 @@ class DagRun(TaskGraph):
         self.rows.need(task)
         self.states[task] = State.WAITING
         self.done_count -= 1
+        self.calls.note_opened(task, (task,))
         self.counts.reopen(has_instances=bool(self.instances(task)))
-        if self.tasks.shapes[task].always:
+        if self.tasks.shapes[task].always and task not in self.calls.specs:
             self._cleanups[task] = None
         if task in self.held:
             self._unneeded.append(self.held.pop(task))  # there may be copies
@@ -550,7 +596,7 @@ class DagRun(TaskGraph):
         return {self.tasks.names[each]: tuple(zip(range(len(self.instances(each))))) for each in parents}
 
     def _add_instances(self, task: int, rows: Sequence[Value], links: Links) -> None:
-        spec, count, names = self.spec.tasks[task], len(rows), self.tasks.names
+        spec, count, names = self.spec_of(task), len(rows), self.tasks.names
         linked = [edge for edge in self._parents[task] if names[edge[0]] in links]
         shared = tuple(
             (parent, slot)
@@ -562,6 +608,7 @@ class DagRun(TaskGraph):
             self._pending_children[parent] += count
             self._children[parent] = [*self._children[parent], *added]
         self._pending_instances[task] = count
+        self.calls.note_opened(task, added)
         self._mapped.update(dict.fromkeys(added, task))
         self.rows.add(added, rows)
         self._names += [instance_name(spec.name, index) for index in range(count)]
@@ -674,6 +721,7 @@ class DagRun(TaskGraph):
                     self._notes = merged(self._notes, outcome.notes)
                 ended.append(with_outcome(TaskEnded(child, 0, State.STOPPED), outcome))
                 self._become_final(ended[-1], cause)
+                self.counts.end(ended[-1], is_mapped=False, is_called=child in self.calls.of_task)
                 if child in self._mapped:
                     self._pending_instances[self._mapped[child]] -= 1
             elif child in self._mapped or child in self._instances or self._may_run(child):
@@ -688,7 +736,7 @@ class DagRun(TaskGraph):
 
     def left_out_outcome(self, task: int) -> Outcome:
         """The outcome of a task that `--only` does not ask for."""
-        step = self.spec.tasks[self.mapped_of(task)]
+        step = self.spec_of(self.mapped_of(task))
         notes = () if step.is_builtin else (Note(Topic.PARTIAL, step.name),)
         return Outcome(Cause.LEFT_OUT, "not started: left out by --only", notes=notes)
 
@@ -754,7 +802,7 @@ class DagRun(TaskGraph):
             self.stop = stop
         if is_more_severe(state, self.end_state):
             self.end_state, self.outcome = state, outcome
-        return self._end_unstarted(range(self.total_count) if is_first else [*self._cleanups])
+        return self._end_unstarted(range(self.total_count) if is_first else [*self._cleanups, *self.calls.cleanups])
 
     def _end_unstarted(self, tasks: Iterable[int]) -> Step:
         state = State.CANCELLED if self.stop is Stop.CANCEL else State.STOPPED

@@ -93,7 +93,8 @@ class Durations:
     def _declared(self, task: int) -> tuple[str, float]:
         """The kind of a task, and its size without a correction."""
         run = self._run
-        kind, needs = self._kinds[run.mapped_of(task)], run.needs.own.get(task) or run.tasks.shapes[task].needs
+        mapped, needs = run.mapped_of(task), run.needs.own.get(task) or run.tasks.shapes[task].needs
+        kind = kind_of_name(run.tasks.names[mapped]) if mapped in run.calls.specs else self._kinds[mapped]
         return (kind + _DECLARED, size) if needs and (size := amounts_of(needs).get(DURATION)) else (kind, 1.0)
 
     def _sized(self, task: int) -> tuple[str, float]:

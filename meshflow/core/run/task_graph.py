@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
+from meshflow.core.run.task_calls import CalledDag, TaskCalls
 from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec
 from meshflow.protocol.records import RowInputs, TaskEnded
 
@@ -48,6 +49,8 @@ class TaskGraph:
             self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
+        self.calls = TaskCalls()
+        self._is_growable = bool(self._maps)
         parents: dict[int, list[tuple[int, str | None]]] = {}
         children: dict[int, list[int]] = {}
         for edge in spec.edges:
@@ -70,13 +73,35 @@ class TaskGraph:
         self._inputs: dict[int, RowInputs | None] = {}
         """Their inputs."""
 
+    def spec_of(self, task: int) -> TaskSpec:
+        """The definition of a task that is no instance."""
+        return self.calls.specs.get(task) or self.spec.tasks[task]
+
+    def _append(self, dag: CalledDag) -> None:
+        """Add the tasks and edges of a call."""
+        if not self._is_growable:
+            self._is_growable, self._names, self._shapes = True, list(self.tasks.names), list(self.tasks.shapes)
+            self.tasks = Tasks(self._names, self._shapes)
+        parents: dict[int, list[tuple[int, str | None]]] = {task: [] for task in dag.tasks}
+        for task, spec in dag.tasks.items():
+            self._names.append(spec.name)
+            self._shapes.append(_as_split(spec._replace(name="")))
+            self._parents.append(parents[task])
+            self._children.append(())
+            self._maps += [] if spec.splits is None else [task]
+        for parent, child, slot in dag.edges:
+            parents[child].append((parent, slot))
+            if not isinstance(children := self._children[parent], list):
+                children = self._children[parent] = [*children]
+            children.append(child)
+
     def has_parents(self, task: int) -> bool:
         """Whether the task is not a root."""
-        return bool(self._parents[task]) or task in self._mapped
+        return bool(self._parents[task]) or task in self._mapped or task in self.calls.specs
 
     def only_child(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
-        children = () if task in self._mapped else self._children[task]
+        children = () if task in self._mapped or task in self.calls.specs else self._children[task]
         return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
 
     def only_parent(self, task: int) -> int | None:
@@ -211,10 +236,11 @@ class TaskGraph:
         ended with this limit."""
         mapped = self.mapped_of(task)
         name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
-        children = self._children[mapped]
+        children, call = self._children[mapped], self.calls.of_task.get(mapped)
+        end = len(self.spec.tasks) if call is None else call.tasks.stop
         return [
             child
-            for child in children[: bisect_left(children, len(self.spec.tasks))]  # Instances come last.
+            for child in children[: bisect_left(children, end)]  # Instances and later calls come last.
             if name in shapes[child].follows
             and (mapped, child) not in self._opened
             and child not in self._waiting

@@ -9,7 +9,7 @@ Invariants:
 1. The table depends only on the definition of the dag and on the entries, each applied once and in order.
 2. A pack has the same effect as one entry for each of its tasks.
 3. A returned job or a declined probe is no attempt: it has no row and is not counted, although the log numbers it.
-4. The instances of a mapped task get the next free numbers when the task is split.
+4. The instances of a mapped task get the next free numbers when the task is split, and so do called tasks.
 5. Ends before the first claim are reused from the run that this run retries.
 6. The table keeps no values, and a task that completes plainly needs no object besides its `TaskView`.
 """
@@ -25,6 +25,7 @@ from meshflow.core.run.needs import first_needs, of_rows
 from meshflow.core.run.notes import merged
 from meshflow.core.run.packs import ends_of
 from meshflow.core.run.retries import retry_wait_s
+from meshflow.core.run.task_calls import CalledDag, called_dag
 from meshflow.ids import NodeId
 from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
@@ -45,6 +46,7 @@ from meshflow.protocol.records import (
     RunEnded,
     State,
     StopAsked,
+    TaskCalled,
     TaskEnded,
     TasksQueued,
     TaskStarted,
@@ -165,6 +167,8 @@ class TaskView(Struct, frozen=False, gc=False):
     limit: str = ""
     links: Mapping[str, Sequence[Sequence[int]] | None] | None = None
     """Of a mapped task: the `Links` of its rows. None for a parent: each row follows the one with its own number."""
+    caller: int | None = None
+    """The number of the task that has called this task or its map; None: the task is part of its dag."""
 
     @property
     def reason(self) -> str:
@@ -216,6 +220,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     """By their numbers in the log. A mapped task has completed when it was split."""
     instances: dict[int, range] = field(default_factory=dict)
     """`{mapped task: its instances}`, in the order of the splits."""
+    called: dict[int, CalledDag] = field(default_factory=dict)
+    """The dag of the call of each called task, without instances."""
     inputs: dict[str, RowInputs | None] = field(default_factory=dict)
     """The inputs of the rows of each mapped task."""
     counts: Counts = field(default_factory=Counts)
@@ -255,11 +261,13 @@ class TaskTable(Struct, frozen=False, kw_only=True):
 
     def is_mapped(self, task: int) -> bool:
         """Whether the task with this number is a mapped task, split or not."""
+        if task in self.called:
+            return self.spec_of(task).splits is not None
         return task < len(self._shapes) and self._shapes[task].splits is not None
 
     def place(self, task: int) -> tuple[int, int | None]:
         """The task and None; for an instance, its mapped task and its index among the instances."""
-        if task < len(self._shapes):
+        if task < len(self._shapes) or task in self.called:
             return task, None
         first, mapped = self._splits[bisect_left(self._splits, (task + 1, 0)) - 1]
         return mapped, task - first
@@ -267,7 +275,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     def spec_of(self, task: int) -> TaskSpec:
         """The definition of a task. For an instance, this is the definition of its mapped task."""
         assert self.spec is not None
-        return self.spec.tasks[self.place(task)[0]]
+        task, _ = self.place(task)
+        return self.called[task].tasks[task] if task in self.called else self.spec.tasks[task]
 
     def read(self, entries: Iterable[Entry]) -> Iterator[AttemptRow]:
         """Apply the entries, and yield each attempt as soon as the table contains its end."""
@@ -297,6 +306,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
                 return self._changes(ChangeKind.ENDED, entry.tasks) if all_changes else ()
             case ValuesLost():
                 return [change for number in entry.tasks for change in self._reopen(number, entry)]
+            case TaskCalled():
+                self._add_call(entry)
             case Claimed():
                 self.is_claimed = True
             case StopAsked():
@@ -310,6 +321,16 @@ class TaskTable(Struct, frozen=False, kw_only=True):
             case _:
                 assert_never(entry)
         return ()
+
+    def _add_call(self, entry: TaskCalled) -> None:
+        dag = called_dag(entry, len(self.tasks), [self.tasks[task].name for task in entry.arguments.values()])
+        self.called.update(dict.fromkeys(dag.tasks, dag))
+        self.counts.total += len(dag.tasks)
+        for spec in dag.tasks.values():
+            task = TaskView(spec.name, spec.queue, label=entry.label, needs=first_needs(spec), caller=entry.caller)
+            if spec.splits is None:
+                task.at_most_once, task.limit = spec.at_most_once, spec.limit
+            self.tasks.append(task)
 
     def _changes(self, kind: ChangeKind, numbers: Sequence[int]) -> list[Change]:
         return [Change(kind, number, self.tasks[number]) for number in numbers]
@@ -386,10 +407,10 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     def _become_final(self, task: TaskView, entry: TaskEnded) -> None:
         is_mapped = self.is_mapped(entry.task)
         if not task.state.is_final:
-            self.counts.end(entry, is_mapped=is_mapped)
+            self.counts.end(entry, is_mapped=is_mapped, is_called=task.caller is not None)
         task.state = entry.state
         if entry.state in _ENDS_RUN:
-            self.is_troubled = True
+            self.is_troubled |= task.caller is None or entry.state is State.ABORTED
         elif task.instances is None and entry.rows is not None:
             self._add_instances(task, entry, len(entry.rows))
         elif task.instances is None and is_mapped and entry.state is State.COMPLETED:
@@ -408,6 +429,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         ]
         for instance, label in zip(added, entry.labels.split("\n"), strict=False):
             instance.label = label
+        for instance in added if task.caller is not None else ():
+            instance.caller = task.caller
         if first_needs(spec):
             for instance, needs in zip(added, of_rows(spec, entry.needs) or [spec.needs] * count, strict=False):
                 instance.needs = needs

@@ -37,6 +37,7 @@ from meshflow.protocol.records import (
     State,
     Stop,
     StopAsked,
+    TaskCalled,
     TaskEnded,
     TasksQueued,
     TaskStarted,
@@ -157,7 +158,7 @@ class WorkflowRun:
                 self._ask_stop(stop, state, read_outcome(entry))
             case RunEnded(state=state):
                 self.ended, self.end_state, self.outcome = state, state, read_outcome(entry)
-            case Claimed() | Noted() | DagRefused() | TasksQueued() | ValuesLost():
+            case Claimed() | Noted() | DagRefused() | TasksQueued() | TaskCalled() | ValuesLost():
                 pass
             case TaskStarted() | TaskEnded() | PackStarted() | PackEnded():  # Only logs of dag runs have these.
                 pass

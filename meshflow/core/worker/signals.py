@@ -2,8 +2,9 @@
 
 Invariants:
 1. A signal is repeated, less and less often, until it is answered. Its key makes repetitions harmless.
-2. If a task waits in `join_dags`, or for calls and runs of its own client, another task can use its slot, because the
-   task may wait for work that needs this slot. It frees only one slot, however many of its threads wait.
+2. If a task waits in `join_dags`, for tasks that it has called, or for calls and runs of its own client, another task
+   can use its slot, because the task may wait for work that needs this slot. It frees only one slot, however many of
+   its threads wait.
 """
 
 import math
@@ -17,6 +18,7 @@ from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.task_calls import AWAIT_CALLS
 
 FETCH_DATA = "fetch_data"
 """The action by which a task asks its node for the file of large data (`pickling/run_data.py`). It goes to no run."""
@@ -27,6 +29,8 @@ FIND_FILES = "find_files"
 LEND_SLOT, RECLAIM_SLOT = "lend_slot", "want_slot"
 """Messages from a task that only its node gets: the task waits for something of its own, and does not need its slot;
 the task no longer waits."""
+
+_WAITS = ("join_dags", AWAIT_CALLS)
 
 _FIRST_PAUSE_S, _LAST_PAUSE_S = 1.0, 8.0
 """Seconds until a signal is sent again. The time doubles each time, because some signals wait for hours."""
@@ -85,7 +89,7 @@ class PendingSignals:
         if action == "start_dag":
             key, position = self._count_start(attempt, str(arguments.get("name")), arguments.get("digest"))
             arguments = {**arguments, "position": position}
-        if action == "join_dags":
+        if action in _WAITS:
             self._begin_wait(attempt)
         self._open[key] = PendingSignal(Signal(attempt.run, key, action, arguments, data), attempt, call)
 
@@ -102,7 +106,7 @@ class PendingSignals:
         call = self._open.pop(answer.key, None)
         if call is None:
             return []
-        if call.signal.action == "join_dags":
+        if call.signal.action in _WAITS:
             self._end_wait(call.attempt)
         return [AnswerTask(call.attempt, call.call, answer.result, answer.error)]
 

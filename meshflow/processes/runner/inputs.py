@@ -67,7 +67,7 @@ def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> 
     elements: dict[str | None, MultiTaskData] = {}
     for each in job.elements:
         elements[each.slot] = elements[each.task] = load_data(content_of(each.value, files))
-    task.bind_instance(job.name, row_data(job.row, files), elements)
+    task.bind_instance(job.called.name if job.called else job.name, row_data(job.row, files), elements)
 
 
 def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tuple[AttemptEnd, Split | None]:

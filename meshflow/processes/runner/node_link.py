@@ -24,7 +24,7 @@ from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
 from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
-from meshflow.errors import RequestFailed, StoreUnavailable
+from meshflow.errors import RequestFailed, StoreRefusal, StoreUnavailable
 from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import NodeId, RunId
 from meshflow.models.signal import Request, Response
@@ -50,7 +50,7 @@ from meshflow.processes.ipc.frames import (
 )
 from meshflow.processes.ipc.pack_results import ResultBuffer
 from meshflow.processes.runner import code_folder
-from meshflow.protocol import dependencies, wire
+from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
@@ -61,6 +61,7 @@ from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, P
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.sources import importer
+from meshflow.store.base import perform_steps
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import Progress
@@ -416,6 +417,19 @@ class CacheStore:
         """Do nothing: the connection belongs to the process."""
 
 
+class _RunStore:
+    """The store for the blobs of the running task's run. The node fills in the id of the run."""
+
+    def __init__(self, client: "TaskClient") -> None:
+        self._client = client
+
+    def perform(self, requests: Sequence[StoreRequest]) -> list[Answer]:
+        return [*map(self._client.ask, requests)]
+
+    def close(self) -> None:
+        """Do nothing: the connection belongs to the process."""
+
+
 class TaskClient:
     """The connection of a task's signal and store to its run."""
 
@@ -455,6 +469,27 @@ class TaskClient:
             arguments["digest"] = digest_of(to_parts(data))  # Pickles of equal data differ between processes.
         with self._link.start_lock():
             return self._link.ask(self._number, SignalRequest, "start_dag", wire.encode_value(arguments), pickled)
+
+    def ask_owner(self, action: str, request: bytes) -> bytes:
+        """The encoded answer to a request of `protocol/task_calls.py`.
+
+        Raises:
+            RequestFailed: it was refused, or the task has ended.
+        """
+        self.has_signalled = True
+        reply = self._link.ask(self._number, SignalRequest, action, wire.encode_value({"request": request}), None)
+        if reply.error or not isinstance(answer := reply.answers[0], bytes):
+            raise RequestFailed(reply.error)
+        return answer
+
+    def save_data(self, key: str, content: memoryview) -> None:
+        """Store large data of a call with the run (`pickling/run_data.py`).
+
+        Raises:
+            StoreError: the store does not take it.
+        """
+        if refused := perform_steps(_RunStore(self), parts.write_data(RunId(""), key, content)):
+            raise StoreRefusal(f"the arguments of the call cannot be stored: {refused.reason}")
 
     def begin(self, settle_s: float) -> None:
         """Send `BEGIN`, which is no effect of the task."""

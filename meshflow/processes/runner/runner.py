@@ -33,7 +33,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter import misfit
-from meshflow.models import task_notes
+from meshflow.models import calling, task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
@@ -92,6 +92,7 @@ from meshflow.volumes.working_folder import spare
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.receipt_entry import ReceiptEntry
+    from meshflow.processes.runner.task_caller import TaskCaller
 
 _MAX_CHAIN_S = 1.0
 """No task of a chain starts later than this after the first one. If the process was stopped, its node may count as dead
@@ -190,6 +191,8 @@ class TaskRunner:
         """Whether the last task has sent a request to its run."""
         self._running: JobOptions | None = None
         """The options of the task whose own code has begun; None: it is still being loaded."""
+        self._caller: TaskCaller | None = None
+        """None: the running task has called no task."""
         self._is_staged = False
         """Whether the running task works in a folder of its own."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
@@ -275,7 +278,7 @@ class TaskRunner:
             case TaskJob() | InstanceJob() if UNBUILT in job.forced:
                 end = self._run_unbuilt(job, number, files)
             case TaskJob() | InstanceJob():
-                end = self._run(job, job.name, number, files)
+                end = self._run(job, job.called.name if job.called else job.name, number, files)
             case PackJob():
                 return self._run_pack(number, job)
             case ChainJob():
@@ -374,6 +377,9 @@ class TaskRunner:
                 ended = _MUST_RUN  # The real attempt will tell.
             elif not self._is_staged:  # Otherwise the paths in the error refer to the task's own folder.
                 error_text = foreign_text(exc)
+        if self._caller is not None:
+            ended = self._caller.conclude(ended)
+        self._caller = calling.caller = calling.make_caller = None
         if (ended.dependencies or error_text) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
             run = workflow_of(job.attempt.run)
@@ -399,7 +405,9 @@ class TaskRunner:
         from meshflow.processes.runner import unbuilt  # Few tasks need it.
 
         unbuilt.unpickled_packages()
-        ended, started_at, ended_at, is_last = self._run(job, job.name, number, files)
+        ended, started_at, ended_at, is_last = self._run(
+            job, job.called.name if job.called else job.name, number, files
+        )
         return unbuilt.checked(ended, job), started_at, ended_at, is_last
 
     def _failure(self, exc: BaseException) -> AttemptEnd:
@@ -439,7 +447,7 @@ class TaskRunner:
             observer.end()
             return _NO_FOLDER
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
-            return self._split(task, job, number, files)
+            return self._split(task, replace(job, name=name), number, files)
         client, data = TaskClient(self._link, number), input_of(job, name, files)
         if isinstance(task, CallableStep):
             data = task.bind_inputs(data)
@@ -457,11 +465,13 @@ class TaskRunner:
         self._is_staged = task.has_files
         if task._job_limit:
             limited.announce(task, client)
+        if task._may_call:
+            calling.make_caller = partial(self._make_caller, client, job, may_forward=not isinstance(task, Step))
         action, raised = task._run_with_callbacks(
             data,
             DataStoreDocument(client.perform, workflow_id),
             TaskSignal(client, dag_name),
-            TaskContext(name, dag_name, job.workflow, workflow_id, self._node_name),
+            TaskContext(job.name if job.called else name, dag_name, job.workflow, workflow_id, self._node_name),
         )
         del data
         observer.record_versions(() if entry is None else [_python_parts(task)])
@@ -490,6 +500,12 @@ class TaskRunner:
             entry.save(ended)
         return _with_temporary(ended, task, job)
 
+    def _make_caller(self, client: TaskClient, job: SingleJob, *, may_forward: bool) -> "TaskCaller":
+        from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
+
+        self._caller = TaskCaller(client, job, self._bundles[job.payload], may_forward=may_forward)
+        return self._caller
+
     def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:
         if UNBUILT in job.forced and task.job_need_functions:
             observer.end()
@@ -508,8 +524,9 @@ class TaskRunner:
         if bundle is None:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
-        attempt = random_streams.attempt_name(job.attempt.run, name, job.attempt.attempt)
-        random_streams.begin(f"{self._dag_name}/{name}", (), attempt)
+        identity = job.called.path if job.called else name
+        attempt = random_streams.attempt_name(job.attempt.run, identity, job.attempt.attempt)
+        random_streams.begin(f"{self._dag_name}/{identity}", (), attempt)
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.record_code(digest, bundle.pop_code())
         self._state.save_path()

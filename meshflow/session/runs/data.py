@@ -45,13 +45,7 @@ def _save_all(run: RunId, data: Mapping[str, "Large"], earlier: RunId | None) ->
         keys = [key] if head is None else [*(part for part, _, _ in head.parts()), key]
         listed += keys
         is_copied = earlier is not None and (yield from parts.copy(run, earlier, keys))
-        if not is_copied and (refused := (yield from _write(run, key, head, memoryview(content)))):
+        if not is_copied and (refused := (yield from parts.write_data(run, key, memoryview(content)))):
             return refused
-    return (yield from _write(run, parts.DATA_KEYS, None, memoryview("\n".join(listed).encode())))
-
-
-def _write(run: RunId, key: str, head: parts.Head | None, content: memoryview) -> parts.Steps[Refused | None]:
-    if head is not None:
-        return (yield from parts.write(run, key, head, lambda start, size: bytes(content[start : start + size])))
-    (answer,) = yield (PutBlob(run, key, bytes(content)),)
+    (answer,) = yield (PutBlob(run, parts.DATA_KEYS, "\n".join(listed).encode()),)
     return answer if isinstance(answer, Refused) else None

@@ -1,0 +1,97 @@
+"""Decides whether a task may make a new call, and gives the tasks of the call their names."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.owner.owner_settings import OwnerSettings
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.task_calls import Caller
+from meshflow.errors import PeerError, UsageError
+from meshflow.protocol import wire
+from meshflow.protocol.graph import DagSpec, TaskSpec, check
+from meshflow.protocol.limits import limit_of
+from meshflow.protocol.records import Stop, TaskCalled
+from meshflow.protocol.task_calls import StartCall
+
+
+class CallAdmission:
+    """For the dag run whose state is `fold`."""
+
+    def __init__(self, fold: DagRun, dispatcher: Dispatcher, settings: OwnerSettings) -> None:
+        self._fold, self._dispatcher, self._settings = fold, dispatcher, settings
+        self._taken = dict.fromkeys(fold.tasks.names)
+        self._counts: Counter[str] = Counter()
+
+    def entry_for(self, request: StartCall, task: int, caller: Caller) -> TaskCalled | None:
+        """The log entry for a new call of a task; None: the run is stopping.
+
+        Raises:
+            MeshflowError: the call is refused.
+        """
+        fold, spec = self._fold, wire.decode(DagSpec, request.spec)
+        own = _checked_tasks(request, spec, caller)
+        is_cleanup = request.is_cleanup or all(each.always for each in own)
+        is_cleanup |= fold.tasks.shapes[task].always or task in fold.calls.cleanups
+        if fold.stop is Stop.CANCEL or (fold.stop is Stop.STOP and not is_cleanup):
+            return None
+        for problem in self._problems(task, own):
+            raise UsageError(f"task {spec.result!r} cannot be called: {problem}")
+        if 0 < request.position <= caller.unrepeatable[spec.result]:
+            raise UsageError(
+                f"task {spec.result!r} has at_most_once, and an earlier attempt of its caller has called it with other "
+                "arguments; give it the same arguments in each attempt, without times or random values"
+            )
+        arguments = {name: caller.by_key[key].result for name, key in request.arguments.items()}
+        names = tuple([self._unique_name(each.name) for each in own])
+        definition = request.spec, request.payloads, arguments, names
+        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup)
+
+    def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
+        calls, settings = self._fold.calls, self._settings
+        for member in self._dispatcher.members.values():
+            if member.is_older:
+                yield f"node {member.name} runs an older MeshFlow, in which tasks cannot call tasks; upgrade the node"
+        if calls.depth_of(task) >= settings.max_call_depth:
+            yield f"calls are nested {settings.max_call_depth} deep, which is the limit; does the recursion end?"
+        if len(calls.specs) + len(own) > settings.max_called_tasks:
+            yield (
+                f"the tasks of this run have called {settings.max_called_tasks:,} tasks, which is the limit; does the "
+                "loop end? If it does, do more work in each call, or use a map"
+            )
+        limited = {each.limit: each.name for each in own if each.limit and limit_of(each.limit).concurrency}
+        for above in self._with_callers(task) if limited else ():
+            if name := limited.get(self._fold.tasks.shapes[above].limit):
+                yield (
+                    f"{name!r} has concurrency= and calls itself, so its calls could wait for each other for ever; "
+                    "move the limited work into a task of its own"
+                )
+
+    def _with_callers(self, task: int) -> Iterator[int]:
+        yield task
+        while (call := self._fold.calls.of_task.get(task)) is not None:
+            yield (task := call.caller)
+
+    def _unique_name(self, local: str) -> str:
+        """As in a workflow function: `fit`, `fit_2`, `fit_3`."""
+        name = local
+        while name in self._taken:
+            self._counts[local] += 1
+            name = f"{local}_{self._counts[local] + 1}"
+        self._taken[name] = None
+        return name
+
+
+def _checked_tasks(request: StartCall, spec: DagSpec, caller: Caller) -> list[TaskSpec]:
+    """The tasks of a call without its placeholders. Raises MeshflowError if the log must not contain the request."""
+    check(spec)
+    own = [task for task in spec.tasks if task.name not in request.arguments]
+    is_valid = (
+        any(task.name == spec.result for task in own)
+        and all(task.payload in request.payloads for task in own)
+        and all(key in caller.by_key for key in request.arguments.values())
+        and not any(spec.tasks[edge.child].name in request.arguments for edge in spec.edges)
+    )
+    if not is_valid:
+        raise PeerError(f"the call of task {spec.result!r} is invalid")
+    return own

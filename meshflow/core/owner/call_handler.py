@@ -1,0 +1,136 @@
+"""Answers the signals of tasks that call tasks (`protocol/task_calls.py`).
+
+Invariants:
+1. A caller learns of a call, and of its end, only after the log contains it. So a repeated caller sees the same ends in
+   the same order.
+2. Only the current attempt of a task is heard.
+3. When a caller has ended, its open calls are cancelled, except those that clean up. In a stopping run, they finish.
+"""
+
+from typing import NamedTuple, assert_never, cast
+
+from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.owner.attempts import Attempts
+from meshflow.core.owner.call_admission import CallAdmission
+from meshflow.core.owner.owner_settings import OwnerSettings
+from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.run.call_results import describe_end, size_of
+from meshflow.core.run.task_calls import Call, Caller
+from meshflow.errors import MeshflowError, PeerError
+from meshflow.ids import NodeId
+from meshflow.protocol import wire
+from meshflow.protocol.effects import Send
+from meshflow.protocol.messages import Signal, SignalAnswer
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import State, Stop, TaskEnded
+from meshflow.protocol.task_calls import (
+    AWAIT_CALLS,
+    CallEnd,
+    CallEnds,
+    CallRequest,
+    CallStarted,
+    CancelCall,
+    ReadEnds,
+    ReadValues,
+    StartCall,
+)
+
+_ANSWER_BYTES = 1024 * 1024
+_UNASKED_BYTES = 4096
+"""Results up to this size are sent with their ends, which saves a round trip."""
+
+
+class _Waiter(NamedTuple):
+    sender: NodeId
+    key: str
+    start: int
+
+
+class CallHandler:
+    """The calls of the dag run of `scheduler`."""
+
+    def __init__(
+        self, scheduler: DagScheduler, attempts: Attempts, dispatcher: Dispatcher, settings: OwnerSettings
+    ) -> None:
+        self.waiters: dict[int, _Waiter] = {}
+        """The callers that wait for the end of a call."""
+        self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
+        self._admission = CallAdmission(scheduler.fold, dispatcher, settings)
+
+    def signal(self, sender: NodeId, signal: Signal, task: int) -> None:
+        """Process a signal of the current attempt of a task."""
+        try:
+            if not isinstance(encoded := signal.arguments.get("request"), bytes):
+                raise PeerError(f"the signal {signal.action!r} has no request")
+            request = cast(CallRequest, wire.decode(CallRequest, encoded))
+            caller = self._fold.calls.callers.get(task) or Caller()
+            if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
+                self.waiters[task] = _Waiter(sender, signal.key, request.start)
+            else:
+                self._answer(sender, signal.key, self._perform(request, task, caller))
+        except MeshflowError as refusal:
+            self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, str(refusal)))])
+
+    def _perform(self, request: CallRequest, task: int, caller: Caller) -> CallStarted | CallEnds:
+        match request:
+            case StartCall():
+                return CallStarted(self._start(request, task, caller))
+            case ReadEnds(start=start):
+                return self._ends(caller, start)
+            case ReadValues(key=key, start=start):
+                if key not in caller.by_key or key in caller.open:
+                    raise PeerError(f"the call {key!r} has not ended")
+                return CallEnds((describe_end(self._fold, caller.by_key[key], _ANSWER_BYTES, start),))
+            case CancelCall(key=key):
+                if key in caller.open:
+                    self._cancel(caller.open[key], f"cancelled by task {self._fold.tasks.names[task]!r}")
+                return CallEnds(())
+            case _:
+                assert_never(request)
+
+    def _answer(self, sender: NodeId, key: str, result: CallStarted | CallEnds) -> None:
+        self._scheduler.log.add(then=[Send(sender, SignalAnswer(key, wire.encode(result, is_sound=True)))])
+
+    def _start(self, request: StartCall, task: int, caller: Caller) -> str:
+        if request.key not in caller.by_key:
+            if (entry := self._admission.entry_for(request, task, caller)) is None:
+                return ""
+            self._scheduler.record(entry, len(entry.spec) + sum(map(len, entry.payloads.values())))
+        return self._fold.tasks.names[self._fold.calls.callers[task].by_key[request.key].result]
+
+    def _ends(self, caller: Caller, start: int) -> CallEnds:
+        ends: list[CallEnd] = []
+        size_bytes = 0
+        for position in range(max(0, start), len(caller.ended)):
+            if size_bytes >= _ANSWER_BYTES:
+                return CallEnds(tuple(ends), has_more=True)
+            ends.append(describe_end(self._fold, caller.ended[position], _UNASKED_BYTES))
+            size_bytes += size_of(ends[-1])
+        return CallEnds(tuple(ends))
+
+    def advance(self) -> None:
+        """Tell the waiting callers of new ends, and cancel the calls of ended callers."""
+        fold = self._fold
+        while fold.calls.changed:
+            task, _ = fold.calls.changed.popitem()
+            caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
+            if not fold.states[task].is_final:
+                if waiter is not None:
+                    self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
+            elif fold.stop is Stop.NONE:
+                for call in [call for call in caller.open.values() if not call.is_cleanup]:
+                    self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has ended")
+
+    def _cancel(self, call: Call, why: str) -> None:
+        """Later tasks go first, so that no cancellation makes a task of the call ready."""
+        fold, active = self._fold, self._scheduler.active
+        for task in reversed([each for own in call.tasks for each in (own, *fold.instances(own))]):
+            if fold.states[task].is_final:
+                continue
+            self._scheduler.unqueue((task,))
+            running = active.take(task) if task in active else None
+            end = TaskEnded(task, running[0].attempt if running else 0, State.CANCELLED)
+            self._scheduler.record(with_outcome(end, Outcome(Cause.ABANDONED, why)))
+            if running:
+                self._attempts.cancel(running[:1], running[1])

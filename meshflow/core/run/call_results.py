@@ -1,0 +1,69 @@
+"""What a caller learns about a call that has ended."""
+
+from collections.abc import Iterator
+
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.task_calls import Call
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause, OutcomeFacts
+from meshflow.protocol.records import State, Stop, Value
+from meshflow.protocol.task_calls import CallEnd, CallFailure
+
+_VALUE_BYTES = 128
+"""The approximate size of a value or an end, without inline data."""
+
+
+def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> CallEnd:
+    """The end of a call, with at most `max_bytes` of its values from `start` on."""
+    name = fold.tasks.names[call.result]
+    if call.is_superseded:
+        return CallEnd(call.key, name, is_superseded=True)
+    if (failure := _failure(fold, call)) is not None:
+        return CallEnd(call.key, name, failure)
+    if fold.states[call.result] is State.SKIPPED:
+        return CallEnd(call.key, name)
+    is_map = fold.is_split(call.result)
+    tasks = fold.instances(call.result) if is_map else [call.result]
+    results = [task for task in tasks if task not in fold.missing.causes]
+    values: list[Value] = []
+    for task in results[start:]:
+        value = fold.calls.values[task]
+        if (max_bytes := max_bytes - _VALUE_BYTES - len(value.inline)) < 0:
+            break
+        values.append(value)
+    return CallEnd(call.key, name, None, is_map, len(results), tuple(values))
+
+
+def size_of(end: CallEnd) -> int:
+    """The approximate size of an end in a message."""
+    failure_bytes = len(end.failure.reason) + len(end.failure.error) if end.failure else 0
+    return _VALUE_BYTES + failure_bytes + sum(_VALUE_BYTES + len(value.inline) for value in end.values)
+
+
+def _failure(fold: DagRun, call: Call) -> CallFailure | None:
+    """A stop ends retries and maps early. Such an end must not lead the caller into its `except` clause."""
+    if fold.stop is not Stop.NONE and any(_cut_short(fold, call)):
+        return CallFailure(fold.tasks.names[call.result], "", OutcomeFacts(Cause.RUN_STOPPED), b"")
+    cause = next(_causes(fold, call), None) if call.has_failure else None
+    if cause is None:
+        return None
+    end = fold.calls.failures[cause]
+    outcome = read_outcome(end)
+    return CallFailure(fold.tasks.names[cause], outcome.text, OutcomeFacts(outcome.cause, outcome.error), end.error)
+
+
+def _cut_short(fold: DagRun, call: Call) -> Iterator[bool]:
+    for task in call.tasks:
+        yield fold.tasks.shapes[task].splits is not None and not fold.is_split(task)
+        yield not call.is_cleanup and any(each in fold.calls.failures for each in (task, *fold.instances(task)))
+
+
+def _causes(fold: DagRun, call: Call) -> Iterator[int]:
+    """The failed tasks because of which tasks of the call have no result."""
+    missing = fold.missing
+    for task in call.tasks:
+        gaps = missing.instances.get(task)
+        if task in missing.causes:
+            yield missing.causes[task]
+        elif gaps and (not fold._skips_failed(task) or len(gaps) == len(fold.instances(task))):
+            yield missing.causes[min(gaps)]

@@ -1,0 +1,44 @@
+"""Translates between the names of a dag run and the local names of a call, in jobs and in their reports."""
+
+from collections.abc import Mapping
+
+from meshflow.core.run.task_calls import TaskCalls, translate
+from meshflow.protocol.graph import ONLY
+from meshflow.protocol.jobs import CalledAs, InstanceJob, SingleJob
+from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import State
+from meshflow.protocol.structs import replace
+
+
+def called_job(job: SingleJob, local_names: Mapping[str, str], path: str, key: str) -> SingleJob:
+    """The job for a called task. `--only` does not apply, because the caller needs all that it calls."""
+    inputs = [
+        replace(each, task=translate(each.task, local_names), slot=each.slot and translate(each.slot, local_names))
+        for each in job.inputs
+    ]
+    if isinstance(job, InstanceJob):
+        job = replace(job, mapped=local_names[job.mapped])
+    forced = tuple([word for word in job.forced if not word.startswith(ONLY)])
+    return replace(
+        job, inputs=tuple(inputs), forced=forced, called=CalledAs(translate(job.name, local_names), path, key)
+    )
+
+
+def resolve_report(report: Finished, calls: TaskCalls) -> Finished:
+    """A report with the names of the run, and with the result of the call whose handle the task has returned."""
+    task = report.attempt.task
+    if (report.limit or report.links) and task in calls.of_task:
+        names = {local: name for name, local in calls.of_task[task].local_names.items()}
+        limit = report.limit and tuple([translate(name, names) for name in report.limit])
+        links = report.links and {translate(name, names): rows for name, rows in report.links.items()}
+        report = replace(report, limit=limit, links=links)
+    if report.facts is None or report.facts.cause is not Cause.FORWARDED:
+        return report
+    call = calls.callers[task].by_key.get(report.facts.task) if task in calls.callers else None
+    if call is None or call.result not in calls.values:
+        unknown = Outcome(Cause.VALUE_UNAVAILABLE, "it has returned the handle of an unknown call")
+        return with_outcome(replace(report, state=State.FAILED), unknown)
+    outcome = replace(read_outcome(report), cause=Cause.NONE, task="")
+    return with_outcome(replace(report, value=calls.values[call.result]), outcome)

@@ -1,0 +1,179 @@
+"""The calls that the tasks of a dag run have made (`docs/internals/task-calls.md`).
+
+A call is a small dag, whose tasks are appended to the dag run. They have *local* names in that dag and in their task
+processes, and unique names in the run.
+
+Invariants:
+1. A caller has at most one call with each key, apart from superseded calls.
+2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
+3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from meshflow.ids import short_digest
+from meshflow.protocol import wire
+from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
+from meshflow.protocol.structs import Struct, field
+
+
+class CalledDag(Struct):
+    """The dag of a call, in the numbers and names of its dag run."""
+
+    tasks: dict[int, TaskSpec]
+    edges: list[Edge]
+    """Their parents may be the result tasks of earlier calls."""
+    result: int
+    local_names: dict[str, str]
+    """The local names of its tasks, and of the parents outside the call."""
+    profiles: dict[str, bytes]
+    """By payload; empty: the profile of the caller."""
+
+
+def called_dag(entry: TaskCalled, first: int, argument_names: Iterable[str]) -> CalledDag:
+    """The dag of an entry whose tasks get the numbers from `first` on. `argument_names` are the names of the tasks in
+    `entry.arguments`."""
+    spec = wire.decode(DagSpec, entry.spec)
+    own = [task for task in spec.tasks if task.name not in entry.arguments]
+    numbers = {task.name: number for number, task in enumerate(own, first)} | entry.arguments
+    names = dict(zip(numbers, [*entry.names, *argument_names], strict=True))
+    tasks = {
+        numbers[task.name]: task._replace(
+            name=names[task.name],
+            splits=task.splits and tuple([names.get(each, each) for each in task.splits]),
+            follows=tuple([names.get(each, each) for each in task.follows if each not in entry.arguments]),
+        )
+        for task in own
+    }
+    places = [numbers[task.name] for task in spec.tasks]
+    edges = [Edge(places[parent], places[child], slot) for parent, child, slot in spec.edges]
+    profiles = {task.payload: spec.profile_for(task.payload) for task in own}
+    return CalledDag(tasks, edges, numbers[spec.result], {name: local for local, name in names.items()}, profiles)
+
+
+def translate(name: str, names: Mapping[str, str]) -> str:
+    """The other name of a task or an instance. Other texts stay as they are."""
+    mapped, bracket, index = name.rpartition("[")
+    return names.get(name) or names.get(mapped, mapped) + bracket + index
+
+
+def call_path(caller_path: str, site: str) -> str:
+    """Identifies a call by the names and arguments of all calls that have led to it, whatever their code is."""
+    return short_digest(f"{caller_path} {site}".encode(errors="surrogatepass"))
+
+
+class Call(Struct, frozen=False):
+    """One call."""
+
+    key: str
+    caller: int
+    path: str
+    depth: int
+    """The number of callers above its tasks."""
+    tasks: range
+    result: int
+    local_names: dict[str, str]
+    payloads: dict[str, bytes]
+    is_cleanup: bool
+    is_repeatable: bool
+    open_count: int
+    has_failure: bool = False
+    is_superseded: bool = False
+
+
+class Caller(Struct, frozen=False):
+    """The calls of all attempts at one task."""
+
+    by_key: dict[str, Call] = field(default_factory=dict)
+    open: dict[str, Call] = field(default_factory=dict)
+    ended: list[Call] = field(default_factory=list)
+    unrepeatable: Counter[str] = field(default_factory=Counter)
+    """The number of calls with `at_most_once`, by the local name of their result."""
+
+
+class TaskCalls:
+    """All calls of one dag run."""
+
+    def __init__(self) -> None:
+        self.callers: dict[int, Caller] = {}
+        self.of_task: dict[int, Call] = {}
+        """The call of each called task, and of each instance of such a task."""
+        self.specs: dict[int, TaskSpec] = {}
+        self.values: dict[int, Value] = {}
+        """The results of the calls, by their tasks and instances."""
+        self.failures: dict[int, TaskEnded] = {}
+        """The ends of the called tasks that have not completed."""
+        self.cleanups: dict[int, None] = {}
+        """The open called tasks that a stop does not halt."""
+        self.changed: dict[int, None] = {}
+        """The callers that have ended, or have a newly ended call. The owner empties this."""
+
+    def add(self, entry: TaskCalled, dag: CalledDag, caller_name: str) -> Call:
+        """Record a new call."""
+        first, count = next(iter(dag.tasks)), len(dag.tasks)
+        call = Call(
+            key=entry.key,
+            caller=entry.caller,
+            path=call_path(self.path_of(entry.caller, caller_name), entry.site),
+            depth=self.depth_of(entry.caller) + 1,
+            tasks=range(first, first + count),
+            result=dag.result,
+            local_names=dag.local_names,
+            payloads=entry.payloads,
+            is_cleanup=entry.is_cleanup,
+            is_repeatable=not any(task.at_most_once for task in dag.tasks.values()),
+            open_count=count,
+        )
+        caller = self.callers.setdefault(entry.caller, Caller())
+        caller.by_key[call.key] = caller.open[call.key] = call
+        if not call.is_repeatable:
+            caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
+        self.of_task.update(dict.fromkeys(call.tasks, call))
+        self.specs.update(dag.tasks)
+        self.cleanups.update({task: None for task, spec in dag.tasks.items() if call.is_cleanup or spec.always})
+        return call
+
+    def depth_of(self, task: int) -> int:
+        """The number of callers above a task."""
+        return self.of_task[task].depth if task in self.of_task else 0
+
+    def path_of(self, task: int, name: str) -> str:
+        """An identity of the task with this name that does not depend on timing, as the numbers in names do."""
+        call = self.of_task.get(task)
+        return name if call is None else f"{call.path}/{translate(name, call.local_names)}"
+
+    def note_opened(self, task: int, opened: Sequence[int]) -> None:
+        """A task has got these instances, or is open again itself."""
+        if (call := self.of_task.get(task)) is not None:
+            call.open_count += len(opened)
+            self.of_task.update(dict.fromkeys(opened, call))
+
+    def note_end(self, end: TaskEnded, mapped: int) -> None:
+        """Any task of the run has ended. `mapped` is its mapped task, or the task itself."""
+        if end.task in self.callers:
+            self.changed[end.task] = None
+        if (call := self.of_task.get(end.task)) is None:
+            return
+        self.cleanups.pop(end.task, None)
+        if mapped == call.result:
+            self.values[end.task] = end.value
+        if end.state not in (State.COMPLETED, State.SKIPPED):
+            self.failures[end.task] = end
+            call.has_failure |= end.state is not State.STOPPED or not end.attempt
+        call.open_count -= 1
+        caller = self.callers[call.caller]
+        if not call.open_count and caller.open.get(call.key) is call:
+            caller.ended.append(caller.open.pop(call.key))
+            self.changed[call.caller] = None
+            if not any(self.specs[task].has_files for task in call.tasks):  # A step may have to make its files again.
+                call.payloads = {}
+
+    def supersede_failed(self, task: int) -> None:
+        """An attempt at a task has failed (invariant 3)."""
+        caller = self.callers.get(task)
+        for call in caller.ended if caller else ():
+            if call.has_failure and call.is_repeatable and not call.is_superseded:
+                call.is_superseded = True
+                del self.callers[task].by_key[call.key]

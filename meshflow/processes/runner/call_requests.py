@@ -1,0 +1,102 @@
+"""Identifies the calls of one attempt by their content, and packs their tasks."""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from meshflow.errors import UsageError
+from meshflow.fingerprints.digest import digest_of
+from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.ids import short_digest
+from meshflow.labels import arguments_label
+from meshflow.models.task import BaseTask
+from meshflow.models.wiring import ValueOf, map_leaves
+from meshflow.packing.bundles import Bundle
+from meshflow.protocol import wire
+from meshflow.protocol.structs import replace
+from meshflow.protocol.task_calls import StartCall
+from meshflow.tasks.call_wiring import WiredCall
+
+MAX_CALL_BYTES = 8 * 1024 * 1024
+"""The pickles of one call without their large data. They are one entry of the log."""
+
+
+class Identity(NamedTuple):
+    """The fields of `StartCall` by which a call is found again."""
+
+    key: str
+    site: str
+    position: int
+
+
+class CallRequests:
+    """For an attempt at a task of `bundle`."""
+
+    def __init__(self, bundle: Bundle, *, is_warm: bool) -> None:
+        self._bundle, self._is_warm = bundle, is_warm
+        self._counts: Counter[str] = Counter()
+        self._unrepeatable: Counter[str] = Counter()
+
+    def identify(self, call: WiredCall, fingerprints: Fingerprints) -> Identity:
+        """Count a call. Equal calls get different keys."""
+        tasks, result, earlier = call.tasks, call.dag.result_task, call.arguments.values()
+        # The fingerprint of a task with unusual objects is empty.
+        code = [fingerprints.of(task).digest or self._pack(call, fingerprints)[0] for task in tasks]
+        graph = [task.name for task in call.dag.tasks], call.dag.edges, result
+        content = repr((code, graph, [each._key for each in earlier]))
+        site = digest_of(([*map(_given_to, tasks)], [each._site for each in earlier]))
+        is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
+        self._unrepeatable[result] += is_unrepeatable
+        return Identity(self._counted(content), self._counted(site), self._unrepeatable[result] * is_unrepeatable)
+
+    def _counted(self, content: str) -> str:
+        digest = short_digest(content.encode(errors="surrogatepass"))
+        self._counts[digest] += 1
+        return f"{digest}.{self._counts[digest]}"
+
+    def request(
+        self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, *, is_cleanup: bool
+    ) -> StartCall:
+        """The request that starts a call.
+
+        Raises:
+            PickleFailed: a task cannot be pickled.
+            UsageError: the call is too large.
+        """
+        digests, payloads = self._pack(call, fingerprints)
+        spec = call.dag.spec([digests.get(task.name, "") for task in call.dag.tasks], fingerprints=fingerprints)
+        # A result that the caller has seen must never be computed again, so it is stored.
+        tasks = tuple([task._replace(persist=True) if task.name == spec.result else task for task in spec.tasks])
+        encoded = wire.encode(replace(spec, tasks=tasks, ingredients=None, former_fingerprints=None), is_sound=True)
+        if (size_bytes := len(encoded) + sum(map(len, payloads.values()))) > MAX_CALL_BYTES:
+            raise UsageError(
+                f"the call of {spec.result!r} has {size_bytes:,} bytes of tasks, and the limit is {MAX_CALL_BYTES:,}; "
+                "use a map, or make several calls"
+            )
+        arguments = {name: each._key for name, each in call.arguments.items()}
+        key, site, position = identity
+        return StartCall(key, site, encoded, payloads, arguments, _label(call), is_cleanup, position)
+
+    def _pack(self, call: WiredCall, fingerprints: Fingerprints) -> tuple[dict[str, str], dict[str, bytes]]:
+        """The digest of the bundle of each task, and the bundles."""
+        tasks = call.tasks
+        cached = {task.name: fingerprints.for_cache(task) for task in tasks if task.job_options.cache}
+        digests, payloads = self._bundle.pack_called(tasks, cached, is_warm=self._is_warm)
+        return dict(zip([task.name for task in tasks], digests, strict=True)), payloads
+
+
+def _given_to(task: BaseTask) -> object:
+    return task.name, *map(vars(task).get, ("_arguments", "_keywords", "_lists"))
+
+
+def _label(call: WiredCall) -> str:
+    """The arguments of the call of a single task, for people."""
+    task, *others = call.tasks
+    if others or task.splits is not None:
+        return ""
+
+    def named(leaf: Any) -> Any:
+        return f"<{call.arguments[leaf.task].name}>" if isinstance(leaf, ValueOf) else leaf
+
+    own: Mapping[str, Any] = vars(task)
+    return arguments_label(*map_leaves((own.get("_arguments", ()), own.get("_keywords", {})), named))

@@ -1,0 +1,62 @@
+"""The ended calls of the running task, as its process learns them from the owner.
+
+Invariant: of several ended calls, the *first* is the one whose key has ended first in the log. Later ends cannot change
+that, so a repeated task gets the same answers.
+"""
+
+import threading
+from collections.abc import Callable, Sequence
+
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnd, CallEnds, ReadEnds
+
+
+class EndedCalls:
+    """Any thread may use it. `read` sends a request with an action. The ends of earlier attempts are read at once."""
+
+    def __init__(self, read: Callable[[str, ReadEnds], CallEnds]) -> None:
+        self.by_key: dict[str, CallEnd] = {}
+        self.order: list[str] = []
+        """The keys in the order of their first ends. A superseded call keeps its place while it runs again."""
+        self.ranks: dict[str, int] = {}
+        """The place of each key in `order`."""
+        self.count = 0
+        self._read = read
+        self._changed = threading.Condition()
+        self._is_reading = False
+        while self._add(read(CALL, ReadEnds(self.count))):
+            pass
+
+    def first(self, keys: Sequence[str]) -> CallEnd:
+        """Wait for the first of these calls."""
+        while True:
+            with self._changed:
+                count = self.count
+                key = min((key for key in keys if key in self.ranks), key=self.ranks.__getitem__, default="")
+                if key in self.by_key:
+                    return self.by_key[key]
+            self.await_more(count)
+
+    def await_more(self, count: int) -> None:
+        """Wait until more than `count` ends are known. One thread asks the owner for all."""
+        with self._changed:
+            self._changed.wait_for(lambda: self.count > count or not self._is_reading)
+            if self.count > count:
+                return
+            self._is_reading = True
+        try:
+            self._add(self._read(AWAIT_CALLS, ReadEnds(count)))
+        finally:
+            with self._changed:
+                self._is_reading = False
+                self._changed.notify_all()
+
+    def _add(self, answer: CallEnds) -> bool:
+        with self._changed:
+            for end in answer.ends:
+                if end.key not in self.ranks:
+                    self.ranks[end.key] = len(self.order)
+                    self.order.append(end.key)
+                if not end.is_superseded:
+                    self.by_key[end.key] = end
+            self.count += len(answer.ends)
+        return answer.has_more

@@ -1,0 +1,259 @@
+"""Makes the calls of the running task, and reads their results (`docs/internals/task-calls.md`).
+
+Invariants:
+1. A task completes only after all its calls have ended, and only if it has read or cancelled each one that failed.
+2. After `CallsRefused`, the task does not complete, even if its code catches the exception.
+"""
+
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+from meshflow.dependencies.observer import observer
+from meshflow.errors import RequestFailed, TaskFailed
+from meshflow.models.action import Action
+from meshflow.models.call_site import is_in_cleanup
+from meshflow.models.task_data import RETURNED, returned_by
+from meshflow.models.wiring import map_leaves
+from meshflow.packing.bundles import Bundle
+from meshflow.packing.calls import RemoteTraceback
+from meshflow.packing.datasets import dump_inline, load_data
+from meshflow.pickling import random_streams, run_data
+from meshflow.pickling.error_copies import unpickle_error, with_type_of
+from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.processes.runner.call_requests import CallRequests
+from meshflow.processes.runner.ended_calls import EndedCalls
+from meshflow.processes.runner.node_link import TaskClient
+from meshflow.protocol import wire
+from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.profile import profile_of
+from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import replace
+from meshflow.protocol.task_calls import (
+    CALL,
+    CallEnd,
+    CallEnds,
+    CallFailure,
+    CallRequest,
+    CallStarted,
+    CancelCall,
+    ReadValues,
+    StartCall,
+)
+from meshflow.tasks.call_handle import CallHandle
+from meshflow.tasks.call_wiring import WiredCall, evaluated, wire_call
+from meshflow.tasks.mapping import with_own_streams
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.awaited_calls import AwaitedCalls
+
+A = TypeVar("A", CallStarted, CallEnds)
+
+
+class CallsRefused(BaseException):
+    """Ends a task that has met a limit. `except Exception` does not catch it, so that a loop cannot go on."""
+
+
+class RunStopping(CallsRefused):
+    """Ends a task whose calls cannot run, because its run is stopping."""
+
+
+class TaskCaller:
+    """The calls of one attempt. Any thread may use it. `may_forward`: the result of the task is what its function
+    returns, so the result of a call can take its place."""
+
+    def __init__(self, client: TaskClient, job: SingleJob, bundle: Bundle, *, may_forward: bool) -> None:
+        self._client, self._job, self._bundle, self._may_forward = client, job, bundle, may_forward
+        self._requests = CallRequests(bundle, is_warm=bool(profile_of(job.profile).warm))
+        self._ends = EndedCalls(lambda action, request: self._ask(CallEnds, request, action))
+        self._lock = threading.RLock()
+        self._generator_uses = random_streams.UseCounter()
+        self._unread: dict[str, None] = {}
+        self._unused_waits: dict[str, None] = {}
+        """The calls of `wait_for` whose handles were neither read nor passed on."""
+        self._handled: set[str] = set()
+        """The failed tasks whose errors were raised in this task."""
+        self._saved_data: set[str] = set()
+        self._awaited: dict[object, AwaitedCalls] = {}
+        self._refusal: CallsRefused | None = None
+        self._forwarded = ""
+
+    def _ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
+        return wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+
+    def _refuse(self, refusal: CallsRefused) -> NoReturn:
+        self._refusal = self._refusal or refusal
+        raise refusal from None
+
+    # --- calling ---
+
+    def call(self, entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any]) -> CallHandle[Any]:
+        """Start a call, unless an earlier attempt has made it."""
+        target, *rest = [*map(evaluated, arguments)] or [None]
+        given = with_own_streams(self._generator_uses, (*rest, *keywords.values()))
+        arguments = (target, *given[: len(rest)])[: len(arguments)]
+        call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._job.queue)
+        with self._lock, _unobserved(), run_data.collected(data := run_data.RunData()):
+            fingerprints = self._bundle.called_fingerprints()
+            identity = self._requests.identify(call, fingerprints)
+            if (end := self._ends.by_key.get(identity.key)) is not None:
+                name = end.name
+            else:
+                is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
+                name = self._start(self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup), data)
+            self._track(identity.key, call)
+        return CallHandle(name, self, identity.key, identity.site)
+
+    def _start(self, request: StartCall, data: run_data.RunData) -> str:
+        for key in data.blobs.keys() - self._saved_data:
+            self._client.save_data(key, memoryview(data.blobs[key]))
+            self._saved_data.add(key)
+        try:
+            name = self._ask(CallStarted, request).name
+        except RequestFailed as refusal:
+            self._refuse(CallsRefused(str(refusal)))
+        return name or self._refuse(RunStopping())
+
+    def _track(self, key: str, call: WiredCall) -> None:
+        self._unread[key] = None
+        for earlier in call.arguments.values():
+            self._unused_waits.pop(earlier._key, None)
+        if all(task._is_wait for task in call.tasks):
+            self._unused_waits[key] = None
+
+    def cancel(self, key: str) -> None:
+        """End a call early. Its failure, and the failures that follow from it, count as read."""
+        if key not in self._ends.by_key:
+            self._ask(CallEnds, CancelCall(key))
+        self._mark_read(key)
+
+    # --- results ---
+
+    def first(self, keys: Sequence[str]) -> str:
+        """Wait for the first of these calls to end."""
+        return self._ends.first(keys).key
+
+    def ended(self, key: str) -> Awaitable[None]:
+        """Completes in the running event loop when the call has ended."""
+        with _unobserved():
+            import asyncio
+
+            from meshflow.processes.runner.awaited_calls import AwaitedCalls
+
+        if (loop := asyncio.get_running_loop()) not in self._awaited:
+            self._awaited[loop] = AwaitedCalls(self._ends, loop)
+        return self._awaited[loop].ended(key)
+
+    def result(self, key: str) -> Any:
+        """Wait for a call, and return its result. Raises the error of its failed task."""
+        end = self._completed(key)
+        values = [*end.values]
+        while len(values) < end.count:
+            values += self._ask(CallEnds, ReadValues(key, len(values))).ends[0].values or self._refuse(RunStopping())
+        results = [self._load(value, end.name) for value in values]
+        return results if end.is_map else next(iter(results), None)
+
+    def _mark_read(self, key: str) -> CallEnd:
+        end = self._ends.first([key])
+        self._unread.pop(key, None)
+        self._unused_waits.pop(key, None)
+        if end.failure is not None:
+            self._handled.add(end.failure.task)
+        return end
+
+    def _completed(self, key: str) -> CallEnd:
+        end = self._mark_read(key)
+        if end.failure is not None:
+            raise self._error_of(end.failure)
+        return end
+
+    def _load(self, value: Value, task: str) -> Any:
+        assert run_data.fetch_for_task is not None
+        content: Any = run_data.fetch_for_task(value.blob, value.size_bytes) if value.blob else value.inline
+        if content is None:
+            self._refuse(CallsRefused(f"the result of task {task!r} is no longer in the store; retry the run"))
+        return returned_by(load_data(content))
+
+    def _error_of(self, failure: CallFailure) -> BaseException:
+        cause, (summary, _, details) = failure.facts.cause, failure.reason.partition("\n")
+        if cause is Cause.RUN_STOPPED:
+            self._refuse(RunStopping())
+        error = unpickle_error(failure.error) if failure.error else None
+        if error is None:
+            is_passed_on = failure.facts.error is not None and failure.facts.error.type_name == TaskFailed.__name__
+            failed = TaskFailed(summary.partition(": ")[2] if is_passed_on else f"task {failure.task!r}: {summary}")
+            error = with_type_of(failed, TimeoutError()) if cause is Cause.TIMEOUT else failed
+        remote = RemoteTraceback(f"in task {failure.task!r}:\n{details or summary}\n")
+        BaseException.__setattr__(error, "__cause__", remote)  # The error may be a frozen dataclass.
+        return error
+
+    # --- the end of the task ---
+
+    def finish(self, returned: Any) -> Any:
+        """Wait for all calls. Returns the result of the task whose function has returned this."""
+        if self._refusal is not None:
+            raise self._refusal
+        if isinstance(returned, Action) and RETURNED in returned.data:
+            returned.data[RETURNED] = (self._resolve(returned_by(returned.data)),)
+        else:
+            returned = self._resolve(returned)
+        for key in [*self._unused_waits]:
+            self.cancel(key)
+        for key in [*self._unread]:
+            failure = self._ends.first([key]).failure
+            if failure is not None and failure.task not in self._handled:
+                error = self._error_of(failure)
+                raise TaskFailed(
+                    f"task {failure.task!r} has failed, and its caller has not read its .result(): "
+                    + failure.reason.partition("\n")[0]
+                ) from error
+        return returned
+
+    def _resolve(self, returned: Any) -> Any:
+        """The returned value with results in place of handles. Large results do not pass through this process."""
+        handles = _handles_in(returned)
+        ends = [self._completed(each._key) for each in handles]
+        is_whole = isinstance(returned, CallHandle) and not returned._path and not ends[0].is_map and ends[0].count
+        is_large = any(len(end.values) < end.count or any(each.blob for each in end.values) for end in ends)
+        if self._may_forward and (is_whole or is_large):
+            whole = returned if is_whole else self.call(lambda value: value, (returned,), {})
+            self._forwarded = self._completed(whole._key).key
+            return None
+        return map_leaves(returned, _result_if_handle) if handles else returned
+
+    def conclude(self, ended: AttemptEnd) -> AttemptEnd:
+        """The end of the attempt, as the owner must learn it."""
+        if isinstance(self._refusal, RunStopping):
+            outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
+            return AttemptEnd(
+                State.STOPPED, outcome, dump_inline(Action.of(None).data), None, dependencies=ended.dependencies
+            )
+        if self._forwarded and ended.state is State.COMPLETED:
+            return replace(ended, outcome=replace(ended.outcome, cause=Cause.FORWARDED, task=self._forwarded))
+        return ended
+
+
+def _handles_in(value: Any) -> list[CallHandle[Any]]:
+    """As `map_leaves` finds them, but without a copy, and also in a value that contains itself."""
+    worklist, seen, found = [value], set(), []
+    while worklist:
+        each = worklist.pop()
+        if isinstance(each, CallHandle):
+            found.append(each)
+        elif type(each) in (list, tuple, dict) and id(each) not in seen:
+            seen.add(id(each))
+            worklist += reversed(each.values() if type(each) is dict else each)
+    return found
+
+
+def _result_if_handle(leaf: Any) -> Any:
+    return leaf.result() if isinstance(leaf, CallHandle) else leaf
+
+
+def _unobserved() -> AbstractContextManager[object]:
+    """The files that packing reads are no dependencies of the task. A pause would hide those of other threads too."""
+    is_alone = sum(not thread.name.startswith("meshflow-") for thread in threading.enumerate()) == 1
+    return observer.paused() if is_alone else nullcontext()

@@ -1,0 +1,88 @@
+"""The signals by which a running task calls other tasks (`docs/internals/task-calls.md`).
+
+Each signal has one encoded request in its argument `request`, and its answer is encoded too.
+"""
+
+from meshflow.protocol.outcomes import OutcomeFacts
+from meshflow.protocol.records import Value
+from meshflow.protocol.structs import Struct
+
+CALL, AWAIT_CALLS = "call", "await_calls"
+"""The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
+
+
+class StartCall(Struct, tag=191):
+    """Add the tasks of a call to the dag run, unless the caller has a call with this key. The answer is `CallStarted`.
+    Most fields are those of the log entry `TaskCalled`."""
+
+    key: str
+    site: str
+    spec: bytes
+    payloads: dict[str, bytes]
+    arguments: dict[str, str]
+    """For each placeholder in the dag, the key of the earlier call that it stands for."""
+    label: str = ""
+    is_cleanup: bool = False
+    position: int = 0
+    """For a call with `at_most_once`: how many such calls of this name the attempt has made, including this one."""
+
+
+class CallStarted(Struct, tag=192):
+    """The answer to `StartCall`."""
+
+    name: str
+    """The name of the task with the result; empty: the run is stopping, and has not started the call."""
+
+
+class ReadEnds(Struct, tag=193):
+    """Asks for the caller's ended calls from this position on, in the order of the log. The answer is `CallEnds`."""
+
+    start: int
+
+
+class ReadValues(Struct, tag=194):
+    """Asks for the values of an ended call from this position on. The answer is `CallEnds` with that call."""
+
+    key: str
+    start: int
+
+
+class CancelCall(Struct, tag=195):
+    """Ends the open tasks of a call. The answer is empty."""
+
+    key: str
+
+
+CallRequest = StartCall | ReadEnds | ReadValues | CancelCall
+
+
+class CallFailure(Struct, tag=196):
+    """The end of the task because of which a call has no result."""
+
+    task: str
+    reason: str
+    facts: OutcomeFacts
+    error: bytes
+    """The pickled exception; empty: there is none."""
+
+
+class CallEnd(Struct, tag=197):
+    """A call whose tasks have all ended."""
+
+    key: str
+    name: str
+    failure: CallFailure | None = None
+    is_map: bool = False
+    count: int = 0
+    """The number of values in the result: one, one for each instance of a map, or none after a skip."""
+    values: tuple[Value, ...] = ()
+    """As many of these as fit."""
+    is_superseded: bool = False
+    """Whether the call runs again if it is made again. Then only its place in the order counts."""
+
+
+class CallEnds(Struct, tag=198):
+    """The answer to `ReadEnds` and `ReadValues`."""
+
+    ends: tuple[CallEnd, ...]
+    has_more: bool = False

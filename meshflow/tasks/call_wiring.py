@@ -1,0 +1,72 @@
+"""Turns one call inside a running task into a dag. The handles of earlier calls become placeholder tasks."""
+
+import sys
+from collections.abc import Callable, Mapping, Sequence, ValuesView
+from itertools import islice
+from types import GeneratorType
+from typing import Any, NamedTuple
+
+from meshflow.models.dag import Dag
+from meshflow.models.return_task import ReturnTask, as_one_result
+from meshflow.models.task import BaseTask
+from meshflow.models.wiring import Handle, Wiring, map_leaves, record_wiring
+from meshflow.protocol.graph import AFTER_SLOT
+from meshflow.tasks.call_handle import CallHandle
+from meshflow.tasks.call_values import as_generated
+from meshflow.tasks.mapping import MAX_ROWS
+from meshflow.tasks.table_handle import TableHandle
+
+
+class Placeholder(BaseTask):
+    """Stands for the result of an earlier call. It never runs."""
+
+
+class WiredCall(NamedTuple):
+    """The dag of a call, with the handles that its placeholders stand for, by their names."""
+
+    dag: Dag
+    arguments: dict[str, CallHandle[Any]]
+
+    @property
+    def tasks(self) -> list[BaseTask]:
+        """The tasks without the placeholders."""
+        return [task for task in self.dag.tasks if task.name not in self.arguments]
+
+
+def evaluated(argument: Any) -> Any:
+    """The argument, or the elements of a generator, which may call tasks itself."""
+    if isinstance(argument, GeneratorType | map):
+        return as_generated(islice(argument, MAX_ROWS + 1))
+    return [*argument] if isinstance(argument, ValuesView) else argument
+
+
+def wire_call(
+    entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any], queue: str
+) -> WiredCall:
+    """Call `entry` in a new wiring. `queue` is that of the caller. Raises all exceptions of `entry`."""
+    names: dict[str, str] = {}
+    earlier: dict[str, CallHandle[Any]] = {}
+
+    def localize(leaf: Any) -> Any:
+        if not isinstance(leaf, CallHandle):
+            return leaf
+        if leaf._key not in names:
+            names[leaf._key] = wiring.add(Placeholder(f"argument {len(names) + 1}", queue=queue), ()).name
+            earlier[names[leaf._key]] = leaf
+        return TableHandle(names[leaf._key], wiring, leaf._path)
+
+    with record_wiring("call", sys._getframe()) as wiring:
+        returned = entry(*map_leaves([*arguments], localize), **map_leaves({**keywords}, localize))
+    return WiredCall(wiring.dag("dag", _result_of(wiring, returned, queue)), earlier)
+
+
+def _result_of(wiring: Wiring, returned: Any, queue: str) -> Handle[Any]:
+    """The task with the result of the call. A workflow function may also return a plain value, or its argument."""
+    result = as_one_result(wiring, returned)
+    if isinstance(result, Handle) and not isinstance(wiring.task(result.name), Placeholder):
+        return result
+    before, parents = [task.name for task in wiring.tasks], dict[str, None]()
+    value = wiring.handle_replacer("return", parents)(result)
+    handle = wiring.add(ReturnTask(wiring.unique_name("return"), value, tuple(parents), queue), parents)
+    wiring.connect(before, handle, AFTER_SLOT)
+    return handle
