@@ -76,6 +76,7 @@ _NOT_FINGERPRINTED = frozenset(
     "_is_eager",
     "_splits_without_results",
     "_foretells",
+    "_defaults",
 }
 
 
@@ -142,6 +143,8 @@ class BaseTask:
     _starts_run = False
     _may_call = False
     """Whether its code may call tasks (`calling.py`)."""
+    _defaults = b""
+    """The pickled defaults of its workflow function, for the tasks that it calls."""
     _is_wait = False
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init

@@ -19,6 +19,7 @@ from meshflow.errors import UsageError
 from meshflow.models.call_site import call_site, searched_table, unpacked_count
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
+from meshflow.pickling import pickler
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, RETURN_SLOT
 from meshflow.sources.state.changed_globals import UsedGlobals
 
@@ -219,7 +220,8 @@ class Wiring:
         self.defaults: Mapping[str, Any] = {}
         """The options of the tasks that are called now, unless they have their own."""
         self.function: object = None
-        """The outermost workflow function."""
+        """The outermost workflow function; for the call of a task, the project folder."""
+        self._pickled_defaults: tuple[object, bytes] = None, b""
         self.volumes: list[object] = []
         """Those of its steps."""
         self.arguments: Mapping[str, Any] = {}
@@ -328,6 +330,10 @@ class Wiring:
         self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
         self._children[task.name] = {}
+        if self.defaults and task._may_call:
+            if self._pickled_defaults[0] is not self.defaults:
+                self._pickled_defaults = self.defaults, pickler.dumps(dict(self.defaults))
+            task._defaults = self._pickled_defaults[1]
         if (restore := task.pin_values(self._states)) is not None:
             self._restorers.append(restore)
         handle: Handle[Any] = Handle(task.name, self)
@@ -428,6 +434,11 @@ class Wiring:
             finish(self)
         dag.define({self._tasks[name]: children for name, children in self._children.items()})
         return dag
+
+
+def load_defaults(pickled: bytes) -> Mapping[str, Any]:
+    """The options in `BaseTask._defaults`."""
+    return dict(pickler.loads(pickled)) if pickled else {}
 
 
 _current: ContextVar[Wiring | None] = ContextVar("meshflow_wiring", default=None)

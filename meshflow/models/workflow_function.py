@@ -31,7 +31,7 @@ from meshflow.models.option_table import For, named_options, names_for, read_opt
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.return_task import as_one_result
 from meshflow.models.task import BaseTask
-from meshflow.models.wiring import current_wiring, record_wiring
+from meshflow.models.wiring import Wiring, current_wiring, record_wiring
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -130,6 +130,10 @@ class WorkflowFunction(Generic[P]):
             elif type(each) in (list, tuple, dict):
                 referenced += filter(callable, each.values() if isinstance(each, dict) else each)
         return found
+
+    def _examples(self, wiring: Wiring) -> list[BaseTask]:
+        """See `tasks/callees.py`, which finds the tasks in its function."""
+        return []
 
     def check_known(self, arguments: Mapping[str, Any]) -> None:
         """Refuse arguments that are not parameters of the function. In a script, other dags may use them; the function

@@ -27,7 +27,6 @@ from types import FunctionType
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, process_environment
 from meshflow.interpreter.byte_code import makes_calls
@@ -77,7 +76,7 @@ _DECLARED: Any = 4
 """The key for the digest of the declared environment of its tasks, which nodes of 0.3.0 check."""
 
 _CONTEXT: Any = 6
-"""The key for `Fingerprints.context_digests`, which a task needs for the tasks that it calls."""
+"""The key for the encoded `CallContext`."""
 
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
@@ -107,15 +106,13 @@ def pack_tasks(
     fingerprints: Mapping[str, tuple[str, str, Mapping[str, str] | None]] | None = None,
     series: Sequence[range] = (),
     setting_of: Callable[[Named], Setting] = lambda _: Setting(),
-    context: Mapping[str, str] | None = None,
-    inherited: Mapping[Any, Any] | None = None,
+    call_context: bytes = b"",
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
     and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` has
     `Fingerprints.for_cache` of the tasks with `cache`, by name. `series` is the result of `find_series`, if the caller
-    has it. Tasks share a bundle only if `setting_of` is the same for them. `context` is for `_CONTEXT`, and
-    `inherited` has further entries for each bundle.
+    has it. Tasks share a bundle only if `setting_of` is the same for them.
 
     The names of the tasks must be unique.
 
@@ -130,7 +127,7 @@ def pack_tasks(
     for code, first, group in _group_by_code(tasks, names, series, instances, setting_of):
         shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
-            content: dict[Any, Any] = dict(inherited or {})
+            content: dict[Any, Any] = {}
             for indices, packed in members:
                 content.update(zip(names[indices.start : indices.stop], repeat(packed)))
             if fingerprints:
@@ -147,8 +144,8 @@ def pack_tasks(
                 content[""] = dict(environment)
             if library_settings:
                 content[_SETTINGS] = dict(library_settings)
-            if context:
-                content[_CONTEXT] = dict(context)
+            if call_context:
+                content[_CONTEXT] = call_context
             if declared := setting_of(first).digest:
                 content[_DECLARED] = EnvironmentDigest(declared)
             bundle = dump_simple((PYTHON, shared, content))
@@ -201,8 +198,8 @@ class Bundle:
         self._narrowed: Any = self._tasks.pop(_NARROWED, {})
         instances: Any = self._tasks.pop(_INSTANCES, {})
         self._instances: dict[str, bytes] = instances
-        self._declared: Any = self._tasks.pop(_DECLARED, "")
-        self._context: Any = self._tasks.pop(_CONTEXT, {})
+        self._tasks.pop(_DECLARED, None)
+        self.call_context: Any = self._tasks.pop(_CONTEXT, b"")
         self._last_code: Sequence[object] = ()
         self._environment: Any = self._tasks.pop("", {})
         self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})
@@ -295,14 +292,11 @@ class Bundle:
         """The environment variables and the pickled settings of libraries for its tasks."""
         return dict(self._environment), dict(self._settings)
 
-    def called_fingerprints(self) -> Fingerprints:
-        """Computes the fingerprints of tasks that one of its tasks calls."""
-        return Fingerprints.for_calls(self._context, lambda _: self._declared[:])
-
     def pack_called(
         self,
         tasks: Sequence[Named],
         fingerprints: Mapping[str, tuple[str, str, Mapping[str, str] | None]],
+        setting_of: Callable[[Any], Setting],
         *,
         is_warm: bool,
     ) -> tuple[list[str], dict[str, bytes]]:
@@ -314,8 +308,8 @@ class Bundle:
             library_settings=self._settings,
             references=References(is_warm=is_warm),
             fingerprints=fingerprints,
-            context=self._context,
-            inherited={_DECLARED: self._declared} if self._declared else None,
+            setting_of=setting_of,
+            call_context=self.call_context,
         )
         if not self._is_bound:
             return digests, bundles

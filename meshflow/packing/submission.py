@@ -26,10 +26,12 @@ from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode_argument, is_field_name
+from meshflow.models.task import BaseTask
 from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments, resolve_arguments
 from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
+from meshflow.packing.call_context import CallContext
 from meshflow.packing.environments import Environments, Setting
 from meshflow.packing.folder_uses import FolderUse, folder_uses
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
@@ -65,7 +67,7 @@ class Submission:
     has_parts: bool = False
     """Whether its tasks start runs that are part of it."""
     part_queues: tuple[str, ...] = ()
-    """The queues that nodes must serve for these runs."""
+    """The queues that nodes must serve for these runs, or for the tasks that its tasks may call."""
     snapshot: Snapshot | None = None
     """The files from which the code of its tasks imports; None: they are installed."""
     source: str = ""
@@ -168,18 +170,20 @@ def pack(
     document, data = workflow.parameters.document(given), run_data.RunData()
     with run_data.collected(data):
         native = {name: encode_argument(value, name) for name, value in document.items()}
-    uses: dict[FolderUse, None] = {}
     persist, declared = not workflow.clear_data_store, environments.chosen()
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
-        code = _complete(workflow, [*dags.values()], workflow.parameters.document(given), code, warm)
+        callees = _callees(workflow, [*dags.values()])
+        code = _complete(workflow, [*dags.values()], callees, workflow.parameters.document(given), code, warm)
+        uses = dict.fromkeys(folder_uses(callees))
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
             code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
         functions = workflow.functions if script is None else ()
         define = partial(_definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code)
         define = partial(define, folder=base_folder, software=software, functions=functions, uses=uses)
+        define = partial(define, call_context=_call_context(workflow, callees, declared, code))
         with run_data.collected(data):
             definitions = {name: define(dag) for name, dag in dags.items()}
 
@@ -192,11 +196,40 @@ def pack(
     recipe = Recipe(workflow, given, base_folder, code)
     shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
     source = code.snapshot, code.script, recipe, code.origin, import_context
-    return Submission(spec, definitions, native, False, (), *source, shared, data.blobs, repickle, declared, uses)
+    queues = tuple(dict.fromkeys(each.queue for each in callees))
+    return Submission(spec, definitions, native, False, queues, *source, shared, data.blobs, repickle, declared, uses)
+
+
+def _callees(workflow: Workflow, dags: Sequence[Dag]) -> list[BaseTask]:
+    """Examples of the tasks that the tasks of the dags may call (`tasks/callees.py`)."""
+    callers: list[Any] = [task for dag in dags for task in dag.tasks if task._may_call]
+    return [*callers[0]._find_callees(callers, _project(workflow))] if callers else []
+
+
+def _project(workflow: Workflow) -> str:
+    from meshflow.sources.project import project_folder  # Dags of other tasks do not need it.
+
+    return project_folder(next(iter(workflow.functions), None))
+
+
+def _call_context(
+    workflow: Workflow, callees: Sequence[BaseTask], declared: Environments, code: CodeSource
+) -> CallContext:
+    if not callees:
+        return CallContext(environment=declared.of_run)
+    setting_of = declared.settings_of(callees, program.folder_of(code.script))
+    used = [setting_of(each).environment for each in callees]
+    locks = tuple([(*key, lock) for key, lock in declared.locks.items() if lock in used])
+    return CallContext({}, os.fsencode(_project(workflow)), declared.of_run, locks)
 
 
 def _complete(
-    workflow: Workflow, dags: list[Dag], values: Mapping[str, Any], stored: CodeSource | None, warm: bool
+    workflow: Workflow,
+    dags: list[Dag],
+    callees: list[BaseTask],
+    values: Mapping[str, Any],
+    stored: CodeSource | None,
+    warm: bool,
 ) -> CodeSource:
     """Check the dags, and give their steps the default volume and their scripts. Returns the code of the run."""
     step = _first_step(dags)
@@ -204,6 +237,10 @@ def _complete(
         step._set_default_volumes(workflow, dags, values)
     _check_dags(workflow.name, dags, values)
     code = stored or code_of(workflow, warm)
+    if callees and (callee := _first_step(examples := [Dag("callees", schema=dict.fromkeys(callees))])) is not None:
+        callee._set_default_volumes(workflow, examples, values)
+        is_stored = stored is not None or (workflow.script is not None and workflow.script.stored_in)
+        code = code if is_stored else callee._add_possible_scripts(workflow, code)
     return code if step is None else step._select_scripts(workflow, dags, values, code, is_stored=stored is not None)
 
 
@@ -344,6 +381,7 @@ def _definition(
     software: Software | None = None,
     functions: Sequence[object] = (),
     uses: dict[FolderUse, None] | None = None,
+    call_context: CallContext | None = None,
 ) -> DagDefinition:
     """The tasks start in `folder`, unless the script has changed to another one. `uses` gets their folder volumes."""
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
@@ -355,6 +393,7 @@ def _definition(
         uses.update(dict.fromkeys(folder_uses([tasks[each[0]] for each in series])))
     setting_of = declared.settings_of([tasks[each[0]] for each in series], program.folder_of(code.script))
     fingerprints = Fingerprints(_context(code, functions), lambda task: setting_of(task).digest)
+    context_digests = {os.fsencode(name): digest for name, digest in fingerprints.context_digests.items()}
     digests, payloads = pack_tasks(
         tasks,
         max_bytes=max_bytes,
@@ -365,7 +404,7 @@ def _definition(
         fingerprints={each.name: fingerprints.for_cache(each) for each in tasks if each.job_options.cache},
         series=series,
         setting_of=setting_of,
-        context=fingerprints.context_digests,
+        call_context=replace(call_context or CallContext(), digests=context_digests).encoded(),
     )
     is_complete = code.snapshot is not None and not code.snapshot.left_out
     spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)

@@ -9,7 +9,10 @@ from meshflow.sources.script import current_folder
 
 def project_folder(function: object = None) -> str:
     """The folder of the workflow script that is loaded now, or else of the file that defines the workflow function.
-    For installed code and for the code of a notebook, the result is the current folder."""
+    For installed code and for the code of a notebook, the result is the current folder. For the calls of a task,
+    the folder itself is given in place of the function."""
+    if isinstance(function, str) and function:
+        return function
     file = user_code.script or getattr(function, "__globals__", {}).get("__file__")
     if not file or is_installed(file := os.path.realpath(file)):
         return current_folder()

@@ -6,6 +6,7 @@ from itertools import islice
 from types import GeneratorType
 from typing import Any, NamedTuple
 
+from meshflow.errors import UsageError
 from meshflow.models.dag import Dag
 from meshflow.models.return_task import ReturnTask, as_one_result
 from meshflow.models.task import BaseTask
@@ -19,6 +20,15 @@ from meshflow.tasks.table_handle import TableHandle
 
 class Placeholder(BaseTask):
     """Stands for the result of an earlier call. It never runs."""
+
+
+class Scope(NamedTuple):
+    """What the calls of a task inherit from it."""
+
+    defaults: Mapping[str, Any]
+    project: str
+    queue: str
+    """For the built-in task that collects a result."""
 
 
 class WiredCall(NamedTuple):
@@ -41,9 +51,9 @@ def evaluated(argument: Any) -> Any:
 
 
 def wire_call(
-    entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any], queue: str
+    entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any], scope: Scope
 ) -> WiredCall:
-    """Call `entry` in a new wiring. `queue` is that of the caller. Raises all exceptions of `entry`."""
+    """Call `entry` in a new wiring. Raises all exceptions of `entry`."""
     names: dict[str, str] = {}
     earlier: dict[str, CallHandle[Any]] = {}
 
@@ -51,13 +61,19 @@ def wire_call(
         if not isinstance(leaf, CallHandle):
             return leaf
         if leaf._key not in names:
-            names[leaf._key] = wiring.add(Placeholder(f"argument {len(names) + 1}", queue=queue), ()).name
+            names[leaf._key] = wiring.add(Placeholder(f"argument {len(names) + 1}", queue=scope.queue), ()).name
             earlier[names[leaf._key]] = leaf
         return TableHandle(names[leaf._key], wiring, leaf._path)
 
     with record_wiring("call", sys._getframe()) as wiring:
+        wiring.defaults, wiring.function = scope.defaults, scope.project
         returned = entry(*map_leaves([*arguments], localize), **map_leaves({**keywords}, localize))
-    return WiredCall(wiring.dag("dag", _result_of(wiring, returned, queue)), earlier)
+    for step in [step for step, readers in wiring.readers.items() if not readers]:
+        raise UsageError(
+            f"the temp() output of task {step!r} would be removed before a later call can read it; call the step and "
+            "its readers in one @workflow function, which a task may call"
+        )
+    return WiredCall(wiring.dag("dag", _result_of(wiring, returned, scope.queue)), earlier)
 
 
 def _result_of(wiring: Wiring, returned: Any, queue: str) -> Handle[Any]:

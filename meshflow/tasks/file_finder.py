@@ -173,3 +173,6 @@ def find_files(
         if rows is not None:
             return as_table(rows)
     return FileFinder(name, pattern, allow_empty, **own)(*earlier, after=after)
+
+
+vars(find_files)["_examples"] = FileFinder("find_files", "$name", False)._examples  # See `callees.py`.

@@ -323,6 +323,12 @@ class TaskFunction(Generic[T]):
         task._share_limit(_name_of(self.function))
         return as_table(wiring.order(wiring.add(task, parents), after))
 
+    def _examples(self, wiring: Wiring) -> list[BaseTask]:
+        """See `callees.py`."""
+        if self._step is not None:
+            return self._step._examples(wiring)
+        return [DecoratedTask(self.name, self.function, (), {}, (), **self._task_options(wiring))]
+
     def _pop_after(self, keywords: dict[str, Any]) -> object:
         return keywords.pop("after") if "after" in keywords and not takes(self.function, "after") else None
 

@@ -1,7 +1,7 @@
 """At a submission: finds the scripts that each step may use, and adds them to the snapshot of the run.
 
 A schedule, a watch and a registered flow make their steps later, from a stored snapshot. So their snapshot gets the
-scripts in advance (`with_possible_scripts`), and the steps select among these.
+scripts in advance (`with_possible_scripts`), and the steps select among these. So do the steps that tasks call.
 
 Invariants:
 1. A file that the workflow is known to write is data, whatever its name is (`generated_files.py`).
@@ -71,16 +71,11 @@ def with_scripts(
         stored = NOWHERE if importer.active is None else importer.active.folder
     if code.origin is None or not (workflow.script or workflow.functions):
         return code
-    selector = _Selector(code, _project_of(workflow), stored)
-    selections = [(step, selector.select(step, step._known_values(arguments))) for step in steps]
-    if any(each.keys for _, each in selections):
-        from meshflow.tasks.generated_files import GeneratedFiles  # Workflows without scripts do not need it.
-
-        generated = GeneratedFiles(tasks, steps, arguments, selector.written)
-        for step, (_, keys, named) in selections:
-            keys.difference_update([key for key in keys if generated.includes(key, step, is_named=key in named)])
-        if not stored:
-            code = _extended(code, {(each.project, key) for _, each in selections for key in each.keys})
+    roots = () if code.snapshot is None else code.snapshot.roots
+    selector = _Selector(roots, _source_paths(code, stored), _project_of(workflow), stored)
+    selections = selector.select_all(tasks, steps, arguments)
+    if not stored:
+        code = _extended(code, {(each.project, key) for _, each in selections for key in each.keys})
     for step, (project, keys, _) in selections:
         vars(step).pop("_scripts", None)  # The step of a `Dag` may have been submitted before.
         if keys and code.snapshot is not None and project in code.snapshot.roots:
@@ -88,6 +83,20 @@ def with_scripts(
             if sent := [key for key in keys if f"{root}/{key}" in code.snapshot.paths]:
                 step._take_scripts((project, root, tuple(sorted(sent))), selector.copy_of(project))
     return code
+
+
+def select_stored_scripts(
+    tasks: Sequence[BaseTask], steps: Sequence["Step"], project: str, roots: Sequence[str]
+) -> None:
+    """Tell the steps that a task calls their scripts, among those in the snapshot with these roots."""
+    if importer.active is None:
+        return
+    selector = _Selector(
+        roots, glob.glob(f"{glob.escape(importer.active.folder)}/0/*.py"), project, importer.active.folder
+    )
+    for step, (folder, keys, _) in selector.select_all(tasks, steps, {}):
+        if keys:
+            step._take_scripts((folder, roots.index(folder), tuple(sorted(keys))), selector.copy_of(folder))
 
 
 def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
@@ -107,10 +116,9 @@ def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
 class _Selector:
     """Reads the commands and the inputs of the steps of one workflow."""
 
-    def __init__(self, code: CodeSource, project: str, stored: str) -> None:
-        self._project, self._stored = project, stored
-        self._roots = () if code.snapshot is None else code.snapshot.roots
-        self._sources = cache(lambda: "".join(map(read_text, _source_paths(code, stored))))
+    def __init__(self, roots: Sequence[str], sources: Sequence[str], project: str, stored: str) -> None:
+        self._project, self._stored, self._roots = project, stored, roots
+        self._sources = cache(lambda: "".join(map(read_text, sources)))
         self._current = current_folder()
         self._search, self._is_portable, self._real = cache(_search), cache(_is_portable), cache(os.path.realpath)
         self.written: set[str] = set()
@@ -121,6 +129,19 @@ class _Selector:
         if not self._stored:
             return project
         return f"{self._stored}/{self._roots.index(project)}" if project in self._roots else NOWHERE
+
+    def select_all(
+        self, tasks: Sequence[BaseTask], steps: Sequence["Step"], arguments: Mapping[str, object]
+    ) -> list[tuple["Step", _Selection]]:
+        """The scripts of each step, without the files that the tasks write."""
+        selections = [(step, self.select(step, step._known_values(arguments))) for step in steps]
+        if any(each.keys for _, each in selections):
+            from meshflow.tasks.generated_files import GeneratedFiles  # Workflows without scripts do not need it.
+
+            generated = GeneratedFiles(tasks, steps, arguments, self.written)
+            for step, (_, keys, named) in selections:
+                keys.difference_update([key for key in keys if generated.includes(key, step, is_named=key in named)])
+        return selections
 
     def select(self, step: "Step", values: Mapping[str, object]) -> _Selection:
         """The workflow script may be in a subfolder of the project, so enclosing folders are tried too."""

@@ -150,3 +150,6 @@ def read_rows(
     assert isinstance(called, SheetReader)
     handle._wiring.finishers.append(called._learn_spellings)
     return handle
+
+
+vars(read_rows)["_examples"] = SheetReader("read_rows", {}, False, inputs=["rows.csv"])._examples  # See `callees.py`.

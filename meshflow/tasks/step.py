@@ -264,6 +264,15 @@ class Step(StagedStep):
         step._anchor_names()
         return step
 
+    def _examples(self, wiring: Wiring) -> list[BaseTask]:
+        """See `callees.py`."""
+        return [self._copy_for(wiring)]
+
+    @staticmethod
+    def _example_of_class(wiring: Wiring) -> list[BaseTask]:
+        """The example for a step that is only made inside a task, and may use the files of the workflow."""
+        return Step("step", outputs=["meshflow-example"])._examples(wiring)
+
     @property
     def _lacks_volume(self) -> bool:
         return self._volume is None and (self._executor is None or self._executor.volume is None)
@@ -301,6 +310,12 @@ class Step(StagedStep):
         return with_scripts(
             workflow, tasks, [task for task in tasks if isinstance(task, Step)], arguments, code, is_stored=is_stored
         )
+
+    @staticmethod
+    def _add_possible_scripts(workflow: "Workflow", code: "CodeSource") -> "CodeSource":
+        from meshflow.tasks.script_selection import with_possible_scripts
+
+        return with_possible_scripts(workflow, code)
 
     def _foreseen_commands(self, values: Mapping[str, object]) -> Sequence[str | Sequence[str]]:
         """The commands in which a submission looks for scripts, with the values that are known by then."""

@@ -24,6 +24,12 @@ class WiredTask(BaseTask):
     def _used_folders(self) -> list[tuple[str, bool, bool]]:
         return named_folders(getattr(self, "_function", None), [*self._arguments, *self._keywords.values()])
 
+    @staticmethod
+    def _find_callees(tasks: Sequence[BaseTask], project: str) -> list[BaseTask]:
+        from meshflow.tasks.callees import find_callees  # Task processes do not need it.
+
+        return find_callees(tasks, project)
+
     def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all tasks, except that parents are described by their positions, because their names may
         change."""

@@ -98,7 +98,11 @@ class Shapes:
             assert spec is not None, dag
             tasks = Tasks.of(spec.tasks)
             self._by_dag[dag] = dict(zip(tasks.names, tasks.shapes, strict=True))
-        shapes = self._by_dag[dag]
+        shapes, table = self._by_dag[dag], self._view.dags[dag]
+        for number in reversed(table.called):
+            if (name := table.tasks[number].name) in shapes:
+                break
+            shapes[name] = table.spec_of(number)
         if task in shapes:
             return shapes[task], not shapes[task].is_builtin and shapes[task].splits is None
         shape = shapes[task.rpartition("[")[0]]

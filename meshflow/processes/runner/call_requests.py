@@ -12,8 +12,8 @@ from meshflow.labels import arguments_label
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import ValueOf, map_leaves
 from meshflow.packing.bundles import Bundle
+from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.protocol import wire
-from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import StartCall
 from meshflow.tasks.call_wiring import WiredCall
 
@@ -32,8 +32,8 @@ class Identity(NamedTuple):
 class CallRequests:
     """For an attempt at a task of `bundle`."""
 
-    def __init__(self, bundle: Bundle, *, is_warm: bool) -> None:
-        self._bundle, self._is_warm = bundle, is_warm
+    def __init__(self, bundle: Bundle, settings: CallSettings) -> None:
+        self._bundle, self._settings = bundle, settings
         self._counts: Counter[str] = Counter()
         self._unrepeatable: Counter[str] = Counter()
 
@@ -43,8 +43,8 @@ class CallRequests:
         # The fingerprint of a task with unusual objects is empty.
         code = [fingerprints.of(task).digest or self._pack(call, fingerprints)[0] for task in tasks]
         graph = [task.name for task in call.dag.tasks], call.dag.edges, result
-        content = repr((code, graph, [each._key for each in earlier]))
         site = digest_of(([*map(_given_to, tasks)], [each._site for each in earlier]))
+        content = repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
         return Identity(self._counted(content), self._counted(site), self._unrepeatable[result] * is_unrepeatable)
@@ -65,9 +65,7 @@ class CallRequests:
         """
         digests, payloads = self._pack(call, fingerprints)
         spec = call.dag.spec([digests.get(task.name, "") for task in call.dag.tasks], fingerprints=fingerprints)
-        # A result that the caller has seen must never be computed again, so it is stored.
-        tasks = tuple([task._replace(persist=True) if task.name == spec.result else task for task in spec.tasks])
-        encoded = wire.encode(replace(spec, tasks=tasks, ingredients=None, former_fingerprints=None), is_sound=True)
+        encoded = wire.encode(self._settings.apply(spec, call, digests), is_sound=True)
         if (size_bytes := len(encoded) + sum(map(len, payloads.values()))) > MAX_CALL_BYTES:
             raise UsageError(
                 f"the call of {spec.result!r} has {size_bytes:,} bytes of tasks, and the limit is {MAX_CALL_BYTES:,}; "
@@ -81,7 +79,9 @@ class CallRequests:
         """The digest of the bundle of each task, and the bundles."""
         tasks = call.tasks
         cached = {task.name: fingerprints.for_cache(task) for task in tasks if task.job_options.cache}
-        digests, payloads = self._bundle.pack_called(tasks, cached, is_warm=self._is_warm)
+        digests, payloads = self._bundle.pack_called(
+            tasks, cached, self._settings.setting_of, is_warm=bool(self._settings.profile.warm)
+        )
         return dict(zip([task.name for task in tasks], digests, strict=True)), payloads
 
 

@@ -466,7 +466,7 @@ class TaskRunner:
         if task._job_limit:
             limited.announce(task, client)
         if task._may_call:
-            calling.make_caller = partial(self._make_caller, client, job, may_forward=not isinstance(task, Step))
+            calling.make_caller = partial(self._make_caller, client, task, job)
         action, raised = task._run_with_callbacks(
             data,
             DataStoreDocument(client.perform, workflow_id),
@@ -500,10 +500,10 @@ class TaskRunner:
             entry.save(ended)
         return _with_temporary(ended, task, job)
 
-    def _make_caller(self, client: TaskClient, job: SingleJob, *, may_forward: bool) -> "TaskCaller":
+    def _make_caller(self, client: TaskClient, task: BaseTask, job: SingleJob) -> "TaskCaller":
         from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
 
-        self._caller = TaskCaller(client, job, self._bundles[job.payload], may_forward=may_forward)
+        self._caller = TaskCaller(client, task, job, self._bundles[job.payload])
         return self._caller
 
     def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:

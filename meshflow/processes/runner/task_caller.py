@@ -15,8 +15,9 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, TaskFailed
 from meshflow.models.action import Action
 from meshflow.models.call_site import is_in_cleanup
+from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, returned_by
-from meshflow.models.wiring import map_leaves
+from meshflow.models.wiring import load_defaults, map_leaves
 from meshflow.packing.bundles import Bundle
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.packing.datasets import dump_inline, load_data
@@ -24,12 +25,12 @@ from meshflow.pickling import random_streams, run_data
 from meshflow.pickling.error_copies import unpickle_error, with_type_of
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.call_requests import CallRequests
+from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import wire
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.profile import profile_of
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
@@ -44,8 +45,9 @@ from meshflow.protocol.task_calls import (
     StartCall,
 )
 from meshflow.tasks.call_handle import CallHandle
-from meshflow.tasks.call_wiring import WiredCall, evaluated, wire_call
+from meshflow.tasks.call_wiring import Scope, WiredCall, evaluated, wire_call
 from meshflow.tasks.mapping import with_own_streams
+from meshflow.tasks.step import Step
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
@@ -62,12 +64,15 @@ class RunStopping(CallsRefused):
 
 
 class TaskCaller:
-    """The calls of one attempt. Any thread may use it. `may_forward`: the result of the task is what its function
-    returns, so the result of a call can take its place."""
+    """The calls of one attempt at `task`. Any thread may use it."""
 
-    def __init__(self, client: TaskClient, job: SingleJob, bundle: Bundle, *, may_forward: bool) -> None:
-        self._client, self._job, self._bundle, self._may_forward = client, job, bundle, may_forward
-        self._requests = CallRequests(bundle, is_warm=bool(profile_of(job.profile).warm))
+    def __init__(self, client: TaskClient, task: BaseTask, job: SingleJob, bundle: Bundle) -> None:
+        self._client, self._job = client, job
+        self._may_forward = not isinstance(task, Step)
+        """Whether the result of a call can be the result of the task. A step adds its files."""
+        self._settings = CallSettings(task, job, bundle)
+        self._scope = Scope(load_defaults(task._defaults), self._settings.project, job.queue)
+        self._requests = CallRequests(bundle, self._settings)
         self._ends = EndedCalls(lambda action, request: self._ask(CallEnds, request, action))
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
@@ -95,9 +100,10 @@ class TaskCaller:
         target, *rest = [*map(evaluated, arguments)] or [None]
         given = with_own_streams(self._generator_uses, (*rest, *keywords.values()))
         arguments = (target, *given[: len(rest)])[: len(arguments)]
-        call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._job.queue)
+        call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
         with self._lock, _unobserved(), run_data.collected(data := run_data.RunData()):
-            fingerprints = self._bundle.called_fingerprints()
+            self._settings.complete_steps(call)
+            fingerprints = self._settings.fingerprints()
             identity = self._requests.identify(call, fingerprints)
             if (end := self._ends.by_key.get(identity.key)) is not None:
                 name = end.name
