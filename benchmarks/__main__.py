@@ -28,6 +28,7 @@ LONG_QUESTIONS = (
     "hundred_nodes",
     "lost_hosts",
     "served_folders",
+    "durable_loop",
     "membership",
     "membership_sizes",
     "million",

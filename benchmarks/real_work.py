@@ -56,15 +56,15 @@ _SAVED = {"real_work": [kind for kind in ROUNDS if kind not in _FILES], "real_fi
 _RUN = ("-m", "meshflow", "run", str(FOLDER / "real_flow.py"), "--slots", "2")
 SYSTEMS = {
     "meshflow": (
-        System(OURS, "on_meshflow.py", (*_COMMON, "frames_loop", "frames_calls")),
+        System(OURS, "on_meshflow.py", (*_COMMON, "frames_loop", "frames_calls", "loop")),
         System(OURS, "as_command.py", ("script",), _RUN),
         System(OURS, "with_files.py", _FILES, ("MeshFlow",)),
     ),
     "warm": (System(f"{OURS} warm", "on_meshflow.py", (*_COMMON, "frames_loop"), ("warm",)),),
     "ray": (System("Ray", "on_ray.py", module="ray"),),
     "dask": (System("Dask", "on_dask.py", module="distributed"),),
-    "dbos": (System("DBOS on SQLite", "on_dbos.py", module="dbos"),),
-    "temporal": (System("Temporal", "on_temporal.py", module="temporalio", program="temporal"),),
+    "dbos": (System("DBOS on SQLite", "on_dbos.py", (*_COMMON, "loop"), module="dbos"),),
+    "temporal": (System("Temporal", "on_temporal.py", (*_COMMON, "loop"), module="temporalio", program="temporal"),),
     "python": (System("plain Python", "as_command.py", ("script",), (str(FOLDER / "science.py"),)),),
     "xargs": (System("xargs", "with_files.py", _FILES, ("Xargs",), program="xargs"),),
     "snakemake": (System("Snakemake", "with_files.py", _FILES, ("Snakemake",), module="snakemake"),),

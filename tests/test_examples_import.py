@@ -75,6 +75,8 @@ DAGS = {
     "sub_dag": {"main_dag": ["init_task", "call_dag_task"], "sub_dag": ["print_task"]},
     "template": {"letters": ["count", "tell"]},
     "timing": {"main_dag": ["sleep_task_1", "sleep_task_2", "sleep_task_3", "print_task"]},
+    "search": {"search": ["explore"]},
+    "live_scan": {"live_scan": ["follow"]},
     "use_by": {"use_by": ["plan"]},
     "variants": {
         "variants": [

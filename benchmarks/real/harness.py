@@ -18,7 +18,7 @@ import file_work
 from usage import adopt_orphans, cpu_s, watched_memory
 
 SLOTS = 2
-BURST = 200
+BURST = _LOOP_ROUNDS = 200
 _REAL_RUNS, _PAIRS, _MODEL_RUNS, _REPEATS = 15, 25, 10, 3
 
 
@@ -67,6 +67,16 @@ def empty(system):
         "two empty tasks": timed(system.pair, range(_PAIRS)),
         f"{BURST} of these at once": once(lambda: system.burst(range(BURST)), list(range(BURST))),
     }
+
+
+def loop(system):
+    """Each round needs the result of the one before. The times are those of one round."""
+    found = {}
+    for name, run in system.loops().items():
+        check(run(3), 3)
+        whole = timed(lambda _, run=run: run(_LOOP_ROUNDS), [_LOOP_ROUNDS] * _REPEATS)
+        found[f"a round with {name}"] = {"time": [each / _LOOP_ROUNDS for each in whole["time"]]}
+    return found
 
 
 def model(system):

@@ -61,9 +61,25 @@ def to_program():
     return step("by_file", "large")
 
 
+@DBOS.workflow()
+def child(value):
+    return value
+
+
+@DBOS.workflow()
+def count(rounds, with_children):
+    value = 0
+    while value < rounds:
+        value = (child if with_children else same)(value) + 1
+    return value
+
+
 class System:
     version = version("dbos")
     real, pair, model, to_task = map(staticmethod, (real, pair, model, to_task))
+
+    def loops(self):
+        return {"a child workflow": lambda rounds: count(rounds, True), "a step": lambda rounds: count(rounds, False)}
 
     def burst(self, numbers):
         return [run.get_result() for run in [DBOS.start_workflow(pair, number) for number in numbers]]

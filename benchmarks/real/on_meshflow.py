@@ -25,6 +25,19 @@ def pair(number: int):
     return same(same(number))
 
 
+@task
+def count(rounds):
+    value = 0
+    while value < rounds:
+        value = same(value).result() + 1
+    return value
+
+
+@workflow
+def counting(rounds: int):
+    return count(rounds)
+
+
 class System:
     version = __version__
 
@@ -44,6 +57,9 @@ class System:
         import real_flow
 
         return self._submit(real_flow.real, seed=seed).result()
+
+    def loops(self):
+        return {"a task": lambda rounds: self._submit(counting, rounds=rounds).result()}
 
     def pair(self, number):
         return self._submit(pair, number=number).result()

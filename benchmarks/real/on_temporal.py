@@ -64,6 +64,12 @@ class Graphs:
     async def pair(number):
         return await call(__name__, "same", await call(__name__, "same", number))
 
+    async def count(rounds):
+        value = 0
+        while value < pickle.loads(rounds):
+            value = pickle.loads(await call(__name__, "same", pickle.dumps(value))) + 1
+        return pickle.dumps(value)
+
     async def model(number):
         return await call(__name__, "predict", number)
 
@@ -107,6 +113,9 @@ class System:
 
     def pair(self, number):
         return self._wait(self._run("pair", number))
+
+    def loops(self):
+        return {"an activity": lambda rounds: self._wait(self._run("count", rounds))}
 
     def burst(self, numbers):
         async def all_at_once():

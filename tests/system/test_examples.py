@@ -307,6 +307,15 @@ def test_use_by(mesh: RealMesh) -> None:
     assert printed(run(mesh, "use_by", half_life=2, least=0.125)) == ["After 6.0 hours less than 12% is left"]
 
 
+def test_search(mesh: RealMesh) -> None:
+    best = run(mesh, "search").result()
+    assert best["loss"] == (best["x"] - 2) ** 2 < 1
+
+
+def test_live_scan(mesh: RealMesh, tmp_path: Path) -> None:
+    assert run(mesh, "live_scan", frames=4, folder=str(tmp_path)).result() == 4 * 45 + 10 * (1 + 2 + 3)
+
+
 def test_template(mesh: RealMesh) -> None:
     """The steps run in order, and the second one gets what the first one has returned."""
     assert printed(run(mesh, "template")) == ["mesh has 4 letters"]
