@@ -4,6 +4,7 @@ The state belongs to the process and not to a context, so that the threads of a 
 """
 
 import functools
+import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar, cast
@@ -37,7 +38,8 @@ def callable_in_tasks(entry: F) -> F:
     @functools.wraps(entry)
     def call(*arguments: Any, **keywords: Any) -> Any:
         global caller
-        if make_caller is None or current_wiring() is not None:
+        # The top of a module that a task imports may call a workflow function for its `Dag`.
+        if make_caller is None or current_wiring() is not None or sys._getframe(1).f_code.co_name == "<module>":
             return entry(*arguments, **keywords)
         with _lock:
             own = caller = caller or make_caller()

@@ -5,7 +5,7 @@ from contextlib import suppress
 from types import MemberDescriptorType
 from typing import Any, TypeVar
 
-from meshflow.errors import MeshflowError
+from meshflow.errors import MeshflowError, TaskFailed
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import pickler
 from meshflow.pickling.arrays import DeferredCall
@@ -50,7 +50,7 @@ def pickle_for_log(error: BaseException) -> bytes:
     def is_allowed(data: bytes) -> bool:
         return len(data) <= _MAX_LOGGED_BYTES // 4 and hide_passwords(text := data.decode("latin-1")) == text
 
-    data = pickle_error(error, is_allowed) if _lends_class(error) else b""
+    data = pickle_error(error, is_allowed) if _lends_class(error) or isinstance(error, TaskFailed) else b""
     return data if len(data) <= _MAX_LOGGED_BYTES else b""
 
 

@@ -60,7 +60,8 @@ class CallFailure(Struct, tag=196):
     """The end of the task because of which a call has no result."""
 
     task: str
-    reason: str
+    summary: str
+    details: str
     facts: OutcomeFacts
     error: bytes
     """The pickled exception; empty: there is none."""

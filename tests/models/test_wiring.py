@@ -58,9 +58,9 @@ def test_handle_from_another_dag_is_rejected() -> None:
 @pytest.mark.parametrize(
     ("use", "told"),
     [
-        (bool, r"asked whether it is true .*Action\.of"),
-        (lambda handle: handle == 3, r"compared .*Action\.of"),
-        (lambda handle: handle > 3, r"compared .*Action\.of"),
+        (bool, r"asked whether it is true .*\.result\(\)"),
+        (lambda handle: handle == 3, r"compared .*\.result\(\)"),
+        (lambda handle: handle > 3, r"compared .*\.result\(\)"),
         (list, r"iterated over .*OTHER\.map\(load\(\.\.\.\)\)"),
         (lambda handle: handle[handle], "indexed with another result .*pass both to a task"),
         (lambda handle: handle.size, r"asked for its 'size' .*pass it whole to a task"),

@@ -203,7 +203,7 @@ def test_trusted_message_skips_validation_except_for_native_values(monkeypatch: 
 
 def test_a_class_of_a_union_is_found_by_its_tag() -> None:
     assert wire.decode(Entry, wire.encode(RunEnded(State.COMPLETED))) == RunEnded(State.COMPLETED)
-    with pytest.raises(PeerError, match="expected the tag of one of 13 classes, got 70"):
+    with pytest.raises(PeerError, match="expected the tag of one of 14 classes, got 70"):
         wire.decode(Entry, wire.encode(Value(b"x")))
 
 

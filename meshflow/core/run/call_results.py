@@ -36,20 +36,21 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
 
 def size_of(end: CallEnd) -> int:
     """The approximate size of an end in a message."""
-    failure_bytes = len(end.failure.reason) + len(end.failure.error) if end.failure else 0
+    failure_bytes = len(end.failure.details) + len(end.failure.error) if end.failure else 0
     return _VALUE_BYTES + failure_bytes + sum(_VALUE_BYTES + len(value.inline) for value in end.values)
 
 
 def _failure(fold: DagRun, call: Call) -> CallFailure | None:
     """A stop ends retries and maps early. Such an end must not lead the caller into its `except` clause."""
     if fold.stop is not Stop.NONE and any(_cut_short(fold, call)):
-        return CallFailure(fold.tasks.names[call.result], "", OutcomeFacts(Cause.RUN_STOPPED), b"")
+        return CallFailure(fold.tasks.names[call.result], "", "", OutcomeFacts(Cause.RUN_STOPPED), b"")
     cause = next(_causes(fold, call), None) if call.has_failure else None
     if cause is None:
         return None
     end = fold.calls.failures[cause]
     outcome = read_outcome(end)
-    return CallFailure(fold.tasks.names[cause], outcome.text, OutcomeFacts(outcome.cause, outcome.error), end.error)
+    facts = OutcomeFacts(outcome.cause, outcome.error)
+    return CallFailure(fold.tasks.names[cause], outcome.summary, outcome.details, facts, end.error)
 
 
 def _cut_short(fold: DagRun, call: Call) -> Iterator[bool]:

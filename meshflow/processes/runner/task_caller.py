@@ -184,13 +184,12 @@ class TaskCaller:
         return returned_by(load_data(content))
 
     def _error_of(self, failure: CallFailure) -> BaseException:
-        cause, (summary, _, details) = failure.facts.cause, failure.reason.partition("\n")
+        cause, summary, details = failure.facts.cause, failure.summary, failure.details
         if cause is Cause.RUN_STOPPED:
             self._refuse(RunStopping())
         error = unpickle_error(failure.error) if failure.error else None
         if error is None:
-            is_passed_on = failure.facts.error is not None and failure.facts.error.type_name == TaskFailed.__name__
-            failed = TaskFailed(summary.partition(": ")[2] if is_passed_on else f"task {failure.task!r}: {summary}")
+            failed = TaskFailed(f"task {failure.task!r}: {summary}")
             error = with_type_of(failed, TimeoutError()) if cause is Cause.TIMEOUT else failed
         remote = RemoteTraceback(f"in task {failure.task!r}:\n{details or summary}\n")
         BaseException.__setattr__(error, "__cause__", remote)  # The error may be a frozen dataclass.
@@ -213,8 +212,7 @@ class TaskCaller:
             if failure is not None and failure.task not in self._handled:
                 error = self._error_of(failure)
                 raise TaskFailed(
-                    f"task {failure.task!r} has failed, and its caller has not read its .result(): "
-                    + failure.reason.partition("\n")[0]
+                    f"task {failure.task!r} has failed, and its caller has not read its .result(): {failure.summary}"
                 ) from error
         return returned
 
