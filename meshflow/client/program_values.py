@@ -3,10 +3,9 @@ them below `if __name__ == "__main__"`, or taken them from its arguments."""
 
 from collections.abc import Container
 
+from meshflow.core.retry.changes import ARGUMENT
 from meshflow.protocol.graph import DagSpec
 from meshflow.sources.script import Script
-
-ARGUMENT = "argument "
 
 
 def variables_of(script: Script) -> set[str]:

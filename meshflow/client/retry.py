@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.argument_sources import RetryArguments, with_sources
 from meshflow.client.dependency_check import Inspector
-from meshflow.client.program_values import ARGUMENT, differing_values, variables_of
+from meshflow.client.program_values import differing_values, variables_of
 from meshflow.client.resolver import (
     Composition,
     Script,
@@ -31,7 +31,7 @@ from meshflow.client.resolver import (
     with_path,
 )
 from meshflow.config.document import path_of
-from meshflow.core.retry.changes import DOWNSTREAM, Revision
+from meshflow.core.retry.changes import ARGUMENT, DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out, restart_advice
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
@@ -226,6 +226,7 @@ class PlannedRetry:
             "again": again,
             "kept": self.kept_count,
             "reusing": list(self._plan.reusing),
+            "offered_calls": self._plan.offered_count,
             "doubts": list(self.doubts),
             "other_versions": list(self.other_versions),
         }
@@ -242,6 +243,11 @@ class PlannedRetry:
             if reusing
             else ""
         )
+        if self._plan.offered_count:
+            elements += (
+                "\nCalled tasks that are kept in addition, if their code, inputs and dependencies are the same: "
+                f"{self._plan.offered_count}"
+            )
         return "\n".join((f"{code}{summary}{self.kept_count}{elements}", *self.doubts))
 
 

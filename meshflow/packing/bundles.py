@@ -230,6 +230,10 @@ class Bundle:
         """The folders from which its files were taken."""
         return () if self._origin is None else self._origin.roots
 
+    def import_like(self, other: "Bundle") -> None:
+        """Let its tasks have the modules, variables and settings of another bundle."""
+        self._origin, self._environment, self._settings = other._origin, other._environment, other._settings
+
     def task(self, name: str, is_instance: bool = False) -> Any:
         """The task `name`, created anew with its own functions. `is_instance`: it need not have its lists.
 

@@ -11,6 +11,7 @@ further one a copy that is seeded from this state and their count (`UseCounter`)
 Invariants:
 1. The numbers of a task depend only on these two, and not on its process, its attempt, or earlier tasks.
 2. Without a seed, they depend on the *attempt*, which includes the run. So no others have them, but `meshflow debug`.
+   A task that has called tasks keeps the numbers of that attempt.
 3. Otherwise they come from the system: in calls, in forks of a task, and for the global generator of torch, which uses
    only 32 bits of a seed.
 """

@@ -37,8 +37,10 @@ class CalledAs(Struct, tag=199):
     name: str
     """Its local name. The inputs of the job, and `InstanceJob.mapped`, have local names too."""
     path: str
-    key: str
-    """The key of its call."""
+    code: str
+    """Its fingerprint, without the lists of a map."""
+    offer: str = ""
+    """In a retry: the `offer_key` under which the run may have an earlier result."""
 
 
 class _Job(Struct, kw_only=True, tag_field="kind"):

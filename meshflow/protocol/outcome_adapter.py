@@ -133,11 +133,11 @@ def _decode_note(line: str) -> Note:
 
 
 def _facts(outcome: Outcome) -> OutcomeFacts:
-    return OutcomeFacts(outcome.cause, outcome.error, outcome.notes, outcome.task)
+    return OutcomeFacts(outcome.cause, outcome.error, outcome.notes, outcome.task, outcome.input_digest)
 
 
 def _join(facts: OutcomeFacts, text: str, details: str = "") -> Outcome:
-    return Outcome(facts.cause, text, details, facts.error, facts.notes, facts.task)
+    return Outcome(facts.cause, text, details, facts.error, facts.notes, facts.task, facts.input_digest)
 
 
 # --- notes of owners ---

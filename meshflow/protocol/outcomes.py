@@ -174,7 +174,9 @@ class Outcome(Struct):
     """None: there was neither an exception nor a crash."""
     notes: tuple[Note, ...] = ()
     task: str = ""
-    """The task whose failure or abort has ended this run, or has kept this task from starting."""
+    """The task whose failure or abort has ended this run, has blocked this task, or has failed this caller."""
+    input_digest: str = ""
+    """For the result of a called task with a row or parents: a digest of their values, which a retry compares."""
 
     def __post_init__(self: Any) -> None:
         if "\n" in self.summary:
@@ -199,7 +201,7 @@ class Outcome(Struct):
 
     def with_summary(self, summary: str) -> "Outcome":
         """The same outcome in other words."""
-        return Outcome(self.cause, summary, self.details, self.error, self.notes, self.task)
+        return Outcome(self.cause, summary, self.details, self.error, self.notes, self.task, self.input_digest)
 
     def with_remark(self, remark: str) -> "Outcome":
         """The outcome with a remark in brackets after its summary. The same remark is not added twice in a row."""
@@ -223,3 +225,4 @@ class OutcomeFacts(Struct, tag=162, gc=False):
     error: ErrorInfo | None = None
     notes: tuple[Note, ...] = ()
     task: str = ""
+    input_digest: str = ""

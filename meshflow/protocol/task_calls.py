@@ -10,6 +10,10 @@ from meshflow.protocol.structs import Struct
 CALL, AWAIT_CALLS = "call", "await_calls"
 """The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
 
+FIRST_ATTEMPT = "/first attempt "
+"""Among the forced words of a job, before a number: the attempt that has made the task's first call. The task draws the
+random numbers of that attempt again, so that it finds its calls."""
+
 
 class StartCall(Struct, tag=191):
     """Add the tasks of a call to the dag run, unless the caller has a call with this key. The answer is `CallStarted`.
@@ -87,3 +91,5 @@ class CallEnds(Struct, tag=198):
 
     ends: tuple[CallEnd, ...]
     has_more: bool = False
+    earlier: str = ""
+    """In a retry, with the first ends: the `order_key` of the caller."""

@@ -60,7 +60,8 @@ FROZEN = """
     160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder,
 170 PutFile, 171 FindFile,
     190 TaskCalled, 191 StartCall, 192 CallStarted, 193 ReadEnds, 194 ReadValues, 195 CancelCall, 196 CallFailure,
-    197 CallEnd, 198 CallEnds, 199 CalledAs
+    197 CallEnd, 198 CallEnds, 199 CalledAs,
+    210 EarlierTask, 211 EarlierCall, 212 EarlierCalls
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
 

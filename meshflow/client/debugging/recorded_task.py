@@ -3,6 +3,7 @@
 import dataclasses
 import re
 import shlex
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -10,11 +11,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from meshflow.client.debugging.edited_classes import dump_classes
-from meshflow.client.program_values import ARGUMENT
+from meshflow.client.debugging.recorded_calls import RecordedCall, lists_of
 from meshflow.client.retry import current_submission
 from meshflow.core.reasons import failed_tasks, failures
-from meshflow.core.retry.changes import CodeChange, align_fingerprints, code_changes
-from meshflow.core.run.dagrun import DagRun
+from meshflow.core.retry.changes import ARGUMENT, CodeChange, align_fingerprints, code_changes
+from meshflow.core.run.call_results import describe_end
+from meshflow.core.run.dagrun import DagRun, Step
+from meshflow.core.run.task_calls import translate
 from meshflow.core.run.task_table import attempt_rows
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
@@ -27,11 +30,12 @@ from meshflow.pickling.run_data import Fetch
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
+from meshflow.protocol.earlier_calls import EarlierCalls, order_key
 from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, TaskSpec, WorkflowSpec
-from meshflow.protocol.jobs import Input, InstanceJob, SingleJob, TaskJob
-from meshflow.protocol.outcomes import Outcome
-from meshflow.protocol.records import RunRecord, State, TaskEnded
+from meshflow.protocol.jobs import CalledAs, Input, InstanceJob, SingleJob, TaskJob
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import RunRecord, State, TaskCalled, TaskEnded
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
 from meshflow.session.runs.data import fetcher
@@ -72,7 +76,7 @@ def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int
         failed = failures(view.dags)
         if not failed:
             raise NotFound(f"no task of run {run.id} has failed; name one", f"list them: meshflow status {run.id}")
-        name = f"{failed[0][0]}/{failed[0][1].name}"
+        name = f"{failed[0][0]}/{_origin_of_failure(view.dags[failed[0][0]], failed[0][1].name)}"
     named = TaskFinder(view).find(name)
     if not named:
         for flow, part in flows.items():
@@ -91,6 +95,14 @@ def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int
             f"task {task.name!r} has not started, so it has no inputs", f"see why: meshflow explain {run.id}"
         )
     return find_task(flows[task.name], None) if task.name in flows else (run, dag, place)
+
+
+def _origin_of_failure(dag: DagView, name: str) -> str:
+    """The called task whose error has failed the task with this name, or else that task."""
+    tasks = {task.name: task for task in dag.tasks}
+    while (called := tasks.get(tasks[name].outcome.task)) and called.state is State.FAILED and called.name != name:
+        name = called.name
+    return name
 
 
 def find_call(run: RunHandle, name: str | None) -> tuple[str | None, int | None]:
@@ -121,11 +133,24 @@ class _Fold(DagRun):
         self._is_noted = is_wanted
         self.given: dict[int, tuple[Input, ...]] = {}
         self.last_attempts: dict[int, _LastAttempt] = {}
+        self.called_payloads: dict[str, bytes] = {}
+        self._call_entries: dict[tuple[int, str], TaskCalled] = {}
+        self.recorded_calls: dict[int, dict[str, RecordedCall]] = {}
+        """For each caller, its calls by their sites, in the order of their first ends."""
+
+    def _add_call(self, entry: TaskCalled) -> Step:
+        self.called_payloads |= entry.payloads
+        self._call_entries[entry.caller, entry.key] = entry
+        return super()._add_call(entry)
 
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
         if self._is_noted(entry.task) and all(parent in self.ends for parent, _ in self.parents(entry.task)):
             self.given[entry.task] = self.inputs(entry.task)
         super()._become_final(entry, cause)
+        if (call := self.calls.of_task.get(entry.task)) and not call.open_count and self._is_noted(call.caller):
+            made = self._call_entries[call.caller, call.key]
+            recorded = RecordedCall(describe_end(self, call, sys.maxsize), lists_of(made.spec))
+            self.recorded_calls.setdefault(call.caller, {})[made.site] = recorded
 
 
 class Caller(NamedTuple):
@@ -173,6 +198,14 @@ class RecordedTask:
     """The place of the only call that it is to make, if it is a task of `map_durable`."""
     large_inputs: Mapping[str, bytes | MemoryFile] = field(default_factory=dict)
     """The values of its job that are not inline, by their keys."""
+    calls: Mapping[str, RecordedCall] = field(default_factory=dict)
+    """The calls that it has made, for `RecordedOwner`."""
+    is_kept: bool = False
+    """Whether a retry has kept its result, so that an earlier run has its calls."""
+    local_names: Mapping[str, str] = field(default_factory=dict)
+    """For a called task: those of its call. Its job has the names of the run."""
+    edited_root: tuple[str, bytes] | None = None
+    """For a called task with edited code: the name and the payload of the task of the dag above it."""
 
     @property
     def name(self) -> str:
@@ -207,6 +240,10 @@ class RecordedDag:
         task = dataclasses.replace(task, used=used, used_before=_used_before(fold, place))
         if same_code:
             return task
+        if place in fold.calls.of_task:
+            while call := fold.calls.of_task.get(place):
+                place = call.caller
+            return self._with_edited_root(task, fold.spec_of(fold.mapped_of(place)))
         return self._with_edited_modules(task) if has_calls(self.run.view()) else self._with_edited_code(task)
 
     def producer(self, name: str) -> RecordedTask:
@@ -235,23 +272,37 @@ class RecordedDag:
         return fold
 
     def _task(self, fold: _Fold, place: int) -> RecordedTask:
-        shape = fold.tasks.shapes[place]
+        shape, call = fold.tasks.shapes[place], fold.calls.of_task.get(place)
+        local_names = call.local_names if call else {}
         return RecordedTask(
             run=self.run.id,
             run_arguments=self.run.record.arguments,
             dag=self.view.name,
-            defined_as=fold.mapped_name(place) or self.view.tasks[place].name,
+            defined_as=translate(fold.mapped_name(place) or self.view.tasks[place].name, local_names),
+            calls=self._calls(fold, place),
+            local_names=local_names,
+            is_kept=self.view.tasks[place].is_reused or self.view.tasks[place].outcome.cause is Cause.REUSED,
             job=self._job(fold, place),
-            payload=self._definition.payloads[shape.payload],
+            payload=(fold.called_payloads if call else self._definition.payloads)[shape.payload],
             code=self._code,
             is_edited=False,
             is_at_most_once=shape.at_most_once,
             outcome=self.view.tasks[place].outcome,
             failed_on=self.view.tasks[place].node if self.view.tasks[place].state is State.FAILED else "",
             label=self.view.tasks[place].label,
-            attempt_name=self._attempt_name(place),
+            attempt_name=self._attempt_name(fold, place),
             used=decode(fold.last_attempts[place].dependencies if place in fold.last_attempts else b"").dependencies,
         )
+
+    def _calls(self, fold: _Fold, place: int) -> dict[str, RecordedCall]:
+        """In a retry, the task has seen the order of the earlier run."""
+        calls = fold.recorded_calls.get(place, {})
+        stored = (
+            self._client.ask(GetBlob(self.run.id, order_key(self.view.name, fold.path_of(place)))) if calls else None
+        )
+        earlier = wire.decode(EarlierCalls, stored).calls if isinstance(stored, bytes) else ()
+        sites = [each.site for each in earlier if each.site in calls and each.keeps_place(calls[each.site].end.key)]
+        return {site: calls[site] for site in (*sites, *calls)}
 
     def _job(self, fold: _Fold, place: int) -> SingleJob:
         name, shape = self.view.tasks[place].name, fold.tasks.shapes[place]
@@ -266,12 +317,14 @@ class RecordedDag:
             "needs": fold.needs.of(place, shape),
             "folders": fold.spec.folders,
         }
+        if call := fold.calls.of_task.get(place):
+            fields["called"] = CalledAs(translate(name, call.local_names), fold.path_of(place), "")
         if mapped := fold.mapped_name(place):
             return InstanceJob(**fields, mapped=mapped)
         record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.view.run))
         return TaskJob(**fields, initial=record.data if isinstance(record, RunRecord) else None)
 
-    def _attempt_name(self, place: int) -> str:
+    def _attempt_name(self, fold: _Fold, place: int) -> str:
         """A task that a retry has kept has run in an earlier run."""
         dag, task, earlier = self.view, self.view.tasks[place], self.run.record.retry_of
         with suppress(NotFound, KeyError, StopIteration):  # That run is gone, or the task had another name there.
@@ -280,7 +333,8 @@ class RecordedDag:
                     self._earlier[earlier] = self._client.run(earlier).view()
                 dag, earlier = self._earlier[earlier].dags[dag.name], self._earlier[earlier].retry_of
                 task = next(each for each in dag.tasks if each.name == task.name)
-        return attempt_name(dag.run, task.name, task.log_attempt)
+        number = fold.calls.callers[place].first_attempt if place in fold.calls.callers else task.log_attempt
+        return attempt_name(dag.run, fold.path_of(place) if place in fold.calls.of_task else task.name, number)
 
     @cached_property
     def _code(self) -> bytes | None:
@@ -294,6 +348,28 @@ class RecordedDag:
         modules = f"this has changed: {listed(changed)}" if changed else "no module has changed"
         self._tell(f"since the run, {modules}; functions that the program itself defines are those of the run")
         return dataclasses.replace(task, code=code, is_edited=True, has_changed=True) if changed else task
+
+    def _with_edited_root(self, task: RecordedTask, root: TaskSpec) -> RecordedTask:
+        """For a called task. It keeps its arguments, and gets its function from `root` (`edited_function.py`)."""
+        edited, why_not = current_submission(self._client, self.run.record)
+        dag = edited.dags.get(self.view.dag) if edited else None
+        now = next((each for each in dag.spec.tasks if each.name == root.name), None) if dag else None
+        if edited is None or dag is None or now is None:
+            self._tell(f"the code is that of the run: {why_not or f'the workflow has no task {root.name!r} any more'}")
+            return task
+        has_files = bool(edited.snapshot and edited.spec.submitted and edited.spec.submitted.path)
+        is_same_snapshot = (edited.snapshot.name if edited.snapshot else "") == self.run.record.snapshot
+        if is_same_snapshot and (now.fingerprint == root.fingerprint or (has_files and not self.run.record.source)):
+            return dataclasses.replace(task, is_edited=True)
+        self._edited, script = edited, getattr(edited.recipe and edited.recipe.workflow, "script", None)
+        return dataclasses.replace(
+            task,
+            is_edited=True,
+            has_changed=True,
+            classes={} if script is None else dump_classes(script),
+            code=edited.snapshot.pack()[0] if edited.snapshot else None,
+            edited_root=(now.name, dag.payloads[now.payload]),
+        )
 
     def _with_edited_code(self, task: RecordedTask) -> RecordedTask:
         edited, why_not = current_submission(self._client, self.run.record)

@@ -19,11 +19,14 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from meshflow.client.debugging.edited_classes import load_classes
+from meshflow.client.debugging.edited_function import edited_function
+from meshflow.client.debugging.recorded_calls import RecordedOwner
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
+from meshflow.core.run.called_jobs import localized
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion
@@ -49,6 +52,7 @@ from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.resources import CPUS, amounts_of
+from meshflow.protocol.structs import replace
 from meshflow.session.runs.results import unreadable
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
@@ -78,12 +82,18 @@ class Replay:
         self.staging: LocalStaging | None = None
         self._job, self._call, run = recorded.job, recorded.call, recorded.run
         self._tell = caller.tell
+        if called := self._job.called:
+            self._job = replace(localized(self._job, recorded.local_names, called), name=called.name)
         self._files = {
             key: write_memory_file([each]) if isinstance(each, bytes) else each
             for key, each in recorded.large_inputs.items()
         }
-        random_streams.begin(f"{recorded.dag}/{recorded.name}", attempt=recorded.attempt_name)
-        self.task: BaseTask = bundle.task(recorded.defined_as, isinstance(self._job, InstanceJob))
+        random_streams.begin(
+            f"{recorded.dag}/{called.path if called else recorded.name}", attempt=recorded.attempt_name
+        )
+        self.task = _load(recorded, bundle, caller.tell)
+        self._calls = RecordedOwner(recorded.calls, caller.tell, is_kept=recorded.is_kept)
+        self._bundle, self._fetch = bundle, caller.fetch_data
         if importer.active is not None:
             os.environ["PYTHONPATH"] = importer.active.python_path
         self._has_changed, self._classes = recorded.has_changed, load_classes(recorded.classes)
@@ -158,7 +168,7 @@ class Replay:
     def run(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> tuple[MultiTaskData, bytes]:
         """The result of the task, and its pickle. One that cannot be pickled fails a task, too."""
         arguments = self.arguments()
-        with around():
+        with self._calls.answering(self.task, self._job, self._bundle, self._fetch), around():
             action, raised = self.task._run_with_callbacks(*arguments)
         if raised is not None:
             raise raised
@@ -195,6 +205,26 @@ class Replay:
         self, data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()
     ) -> AbstractContextManager[Any]:
         return self.stage(data).staged(files, scripts)
+
+
+def _load(recorded: RecordedTask, bundle: Bundle, tell: Tell) -> BaseTask:
+    """`bundle` has the task, or the edited root of a called task."""
+    is_instance = isinstance(recorded.job, InstanceJob)
+    if recorded.edited_root is None:
+        return cast(BaseTask, bundle.task(recorded.defined_as, is_instance))
+    root_name, own = recorded.edited_root[0], Bundle(recorded.payload)
+    own.import_like(bundle)
+    bundle.task(root_name, True)  # The classes need its modules.
+    with unpickling_with(load_classes(recorded.classes)):
+        task: BaseTask = own.task(recorded.defined_as, is_instance)
+    if function := edited_function(vars(task).get("_function"), bundle.task(root_name, True)):
+        vars(task)["_function"] = function
+    else:
+        tell(
+            "warning: a called task gets its edited definition only if it is a @task at the top of a script or module; "
+            "this one has the definition of the run, until you retry the run"
+        )
+    return task
 
 
 def _tell_differences(recorded: RecordedTask, changed: Mapping[Dependency, str], tell: Tell) -> None:
@@ -238,7 +268,8 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
     """
     if importer.provider is not None:
         raise UsageError("a task cannot be debugged within another task")
-    bundle, code, tell = Bundle(recorded.payload), recorded.code, caller.tell
+    bundle = Bundle(recorded.edited_root[1] if recorded.edited_root else recorded.payload)
+    code, tell = recorded.code, caller.tell
     with ExitStack() as stack:
         folder = stack.enter_context(_scratch_folder(tell))
         stack.enter_context(_restored_process(keeps_sources=keeps_sources))

@@ -25,7 +25,7 @@ def prepare(
     task = dataclasses.replace(dag.task(place, same_code=same_code), call=call)
     if call:
         tell("note: the calls before it in its task are left out, so it gets other random numbers than in the run")
-    if task.outcome.cause is Cause.CACHED:
+    if task.outcome.cause in (Cause.CACHED, Cause.REUSED):
         tell("note: its result was kept from an earlier run, so it may get other random numbers than it had then")
     return with_inputs(dag, task, consent), dag.caller
 

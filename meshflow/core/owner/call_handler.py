@@ -17,13 +17,15 @@ from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.run.call_results import describe_end, size_of
 from meshflow.core.run.task_calls import Call, Caller
 from meshflow.errors import MeshflowError, PeerError
-from meshflow.ids import NodeId
+from meshflow.ids import NodeId, dag_run_name
 from meshflow.protocol import wire
+from meshflow.protocol.earlier_calls import CALLS, order_key
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, TaskEnded
+from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
     CallEnd,
@@ -76,6 +78,9 @@ class CallHandler:
         match request:
             case StartCall():
                 return CallStarted(self._start(request, task, caller))
+            case ReadEnds(start=0) if CALLS in self._fold.spec.reusing:
+                earlier = order_key(dag_run_name(self._scheduler.log.run), self._fold.path_of(task))
+                return replace(self._ends(caller, 0), earlier=earlier)
             case ReadEnds(start=start):
                 return self._ends(caller, start)
             case ReadValues(key=key, start=start):

@@ -18,6 +18,7 @@ from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import ONLY, Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
+from meshflow.protocol.task_calls import FIRST_ATTEMPT
 
 
 class PreparedJob(NamedTuple):
@@ -65,7 +66,7 @@ class JobFactory:
             initial = None if self._run.has_parents(pack[0]) else self._initial
             waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
-            if has_blobs:
+            if has_blobs or pack[0] in self._run.calls.callers:
                 yield from (PreparedJob(self._single(task, inputs, initial), parent_inputs, waits) for task in pack)
             elif len(pack) > 1:
                 yield PreparedJob(self._pack(pack, inputs, initial), parent_inputs, waits)
@@ -87,10 +88,7 @@ class JobFactory:
             job = InstanceJob(**fields, needs=needs, mapped=mapped, timeout_s=timeout_s, is_reusing=is_reusing)
         else:
             job = TaskJob(**fields, needs=needs, initial=initial, timeout_s=timeout_s)
-        if task not in run.calls.of_task:
-            return job
-        call = run.calls.of_task[task]
-        return called_job(job, call.local_names, run.calls.path_of(task, job.name), call.key)
+        return called_job(job, run) if task in run.calls.of_task else job
 
     def _pack(self, tasks: Sequence[int], inputs: tuple[Input, ...], initial: Value | None) -> PackJob:
         first, more = tasks[0], tuple(tasks[1:])
@@ -122,6 +120,8 @@ class JobFactory:
         own = (PROBE,) * is_probe + (REMAKE,) * (task in run.temporaries.remade)
         if spec.has_files and any(word.startswith(ONLY) for word in run.spec.forced) and run.is_last(task):
             own += (LAST,)
+        if task in run.calls.callers:
+            own += (f"{FIRST_ATTEMPT}{run.calls.callers[task].first_attempt}",)
         return {
             "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             "name": run.tasks.names[task],

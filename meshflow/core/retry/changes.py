@@ -34,6 +34,9 @@ REMADE = "temporary files were made again; with cache=True, its receipt decides"
 OTHER_NEEDS = "its instances need something else"
 OTHER_LIST = "its list has changed"
 
+ARGUMENT = "argument "
+"""The beginning of the names of the ingredients that are arguments."""
+
 _MAX_NAMED = 3
 
 

@@ -13,6 +13,7 @@ from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.records import Entry, State, Value
+from meshflow.protocol.structs import replace
 
 MAX_VALUE_BYTES = 32 * 1024 * 1024
 """A larger result does not fit into the answer to a task process."""
@@ -46,7 +47,8 @@ class InstanceResults:
             if attempt.state is not State.COMPLETED or mapped not in self._wanted:
                 continue
             if index is not None:
-                self._ends[attempt.task] = attempt
+                entry = self._history.entry_of(attempt)
+                self._ends[attempt.task] = replace(attempt, entry=entry, dependencies=entry.dependencies)
             elif attempt.split is not None:
                 self._rows.setdefault(mapped, attempt.split.rows)
 

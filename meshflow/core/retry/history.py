@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
+from meshflow.core.retry.caller_records import CallerRecords
 from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.core.run.task_table import AttemptRow, Split, TaskTable
 from meshflow.protocol import dependencies
@@ -11,10 +12,11 @@ from meshflow.protocol.records import (
     Entry,
     Links,
     State,
+    TaskEnded,
     Temporary,
     Value,
 )
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 
 _RESULTS = (State.COMPLETED, State.STOPPED)
 _CUT_OFF = (State.LOST, State.CANCELLED)
@@ -38,9 +40,11 @@ class History:
     def __init__(self, dag_run: str, spec: DagSpec) -> None:
         self.spec = spec
         self._dag_run = dag_run
-        self._table = TaskTable()
+        self.table = self._table = TaskTable()
         self._table.define(spec)
-        self.instances, self.place = self._table.instances, self._table.place
+        self.instances: dict[int, range] = {}
+        """Those of the mapped tasks of the dag. Called tasks are the matter of `call_archive.py`."""
+        self.place = self._table.place
         self.remade = self._table.remade
         """The run may have ended before all tasks behind these were opened again."""
         self.following: dict[int, None] = {}
@@ -59,6 +63,7 @@ class History:
         self._ran: dict[int, None] = {}
         self._attempts: list[RecordedAttempt] = []
         self._row_count = 0
+        self._callers = CallerRecords()
 
     def read(self, entries: Iterable[Entry]) -> None:
         """Process the next entries."""
@@ -67,7 +72,7 @@ class History:
                 self._ran[row.task] = None
             if row.limit is not None:
                 self.limited[row.task] = None
-            if row.split is not None:
+            if row.split is not None and row.task not in self._table.called:
                 self._note_split(row.task, row.split)
             if row.is_last:
                 self._note_end(row)
@@ -75,6 +80,7 @@ class History:
             self._row_count += 1
 
     def _note_split(self, task: int, split: Split) -> None:
+        self.instances[task] = self._table.instances[task]
         rows = zip(self.instances[task], split.rows, strict=True)
         self.row_blobs.update((instance, row) for instance, row in rows if row.blob)
         if split.follows:
@@ -99,10 +105,29 @@ class History:
     def _note_dependencies(self, row: AttemptRow) -> None:
         is_cut_off = row.state in _CUT_OFF and row.number > 0 and not row.dependencies
         is_unobserved = is_cut_off or row.dependencies == dependencies.UNKNOWN
-        if is_unobserved or row.dependencies:
-            head = (self._dag_run, row.task, self.name(row.task), row.started_at, row.ended_at)
-            record = _lasting(dependencies.decode(row.dependencies), row.temporary)
-            self._attempts.append(RecordedAttempt(*head, record, row.state in _RESULTS and row.is_last, is_unobserved))
+        is_merged = row.is_last and self._callers.has_any(row.task)
+        if not (is_unobserved or row.dependencies or is_merged):
+            return
+        head = (self._dag_run, self.root(row.task), self.name(row.task), row.started_at, row.ended_at)
+        record = _lasting(dependencies.decode(row.dependencies), row.temporary)
+        attempt = RecordedAttempt(*head, record, row.state in _RESULTS and row.is_last, is_unobserved)
+        attempt = self._callers.merge(row.task, attempt) if is_merged else attempt
+        if (caller := self._table.tasks[row.task].caller) is None or not row.is_last or row.state in _CUT_OFF:
+            self._attempts.append(attempt)
+        else:  # A failure counts too, because the caller may have caught it.
+            self._callers.add(caller, attempt)
+            self._attempts += [replace(attempt, record=_NOTHING)] if is_unobserved else []
+
+    def root(self, task: int) -> int:
+        """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
+        while (caller := self._table.tasks[task].caller) is not None:
+            task = caller
+        return task
+
+    def entry_of(self, row: AttemptRow) -> TaskEnded:
+        """The entry of an end, with the dependencies of the descendants of its task."""
+        record = self._callers.merged.get(row.task)
+        return row.entry if record is None else replace(row.entry, dependencies=dependencies.encode(record))
 
     @property
     def is_observed(self) -> bool:
@@ -151,9 +176,10 @@ class History:
     def attempts(self) -> Iterator[RecordedAttempt]:
         """Those that have a record, or have lost it."""
         yield from self._attempts
+        yield from self._callers.unmerged()
         for task in [task for task, view in enumerate(self._table.tasks) if view.state is State.RUNNING]:
             yield RecordedAttempt(
-                self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
+                self._dag_run, self.root(task), self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
             )
 
 

@@ -22,6 +22,8 @@ from collections.abc import Collection, Generator, Iterator, Sequence
 from typing import Protocol, TypeVar
 
 from meshflow.core.owner.definitions import Definitions, definition_of
+from meshflow.core.retry.call_archive import CallArchive
+from meshflow.core.retry.call_offers import CallOffers
 from meshflow.core.retry.changes import (
     FORCED,
     NEW,
@@ -41,6 +43,7 @@ from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
+from meshflow.protocol.earlier_calls import CALLS, EarlierCalls, archive_key
 from meshflow.protocol.graph import ONLY, DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.outcome_adapter import C, read_outcome, with_outcome
@@ -126,6 +129,8 @@ class Plan(Struct):
     """Sentences about results that may differ from those of a new run, each with a remedy."""
     other_versions: tuple[str, ...] = ()
     """What kept results were made with, if other versions would run now."""
+    offered_count: int = 0
+    """The number of called tasks that keep their results if their callers call them again, and if the results hold."""
 
 
 class Inspector(Protocol):
@@ -210,6 +215,8 @@ class Retry:
         self._spec: WorkflowSpec | None = None
         self._needed: dict[str, Needed] = {}
         """For each dag run, the values that the repeated tasks need."""
+        self._offers: dict[str, CallOffers] = {}
+        """For each dag run in which tasks have called tasks."""
 
     def plan(self) -> Steps[Plan]:
         """The requests that find out which tasks will run again. They change nothing.
@@ -220,10 +227,9 @@ class Retry:
         """
         started, ends, refused = yield from self._read_run()
         self._spec = yield from self._read_definitions(started, ends)
-        if problem := self._selection.compare(
-            [each for each in self._forced if each != OTHER_VERSIONS], is_revised=self._revision is not None
-        ):
-            raise self._refusal(problem)
+        for dag in self._dags.values():
+            yield from self._read_calls(dag, refused.get(dag_run_id(self._old.run, dag.started.name), ()))
+        self._compare()
         differences, others = None, self._other_versions()
         while True:
             self._selection.propagate()
@@ -267,7 +273,21 @@ class Retry:
             advice = notes[0] if notes else f"to run it again, {restart_advice(self._old)}"
             raise self._refusal(f"it has completed, so there is nothing to retry; {advice}")
         self._check_at_most_once()
-        return plan
+        return replace(plan, offered_count=sum(offers.count for _, offers in self._call_offers()))
+
+    def _compare(self) -> None:
+        forced = [each for each in self._forced if each != OTHER_VERSIONS]
+        called = [
+            (name, dag_run, root) for dag_run, offers in self._call_offers() for name, root in offers.force(forced)
+        ]
+        names = {name: None for name, _, _ in called}
+        if problem := self._selection.compare(forced, is_revised=self._revision is not None, called=names):
+            raise self._refusal(problem)
+        for _, dag_run, root in called:
+            self._selection.mark_rerun(self._dags[dag_run], root, FORCED)
+
+    def _call_offers(self) -> list[tuple[str, CallOffers]]:
+        return [(name, offers) for name, offers in self._offers.items() if name in self._dags]
 
     def _other_versions(self) -> Differences:
         recorded = ((each.record.host, one) for each in self._ledger.attempts for one in each.record.dependencies)
@@ -290,6 +310,7 @@ class Retry:
         yield from self._copy_document()
         for dag in self._dags.values():
             yield from self._offer_elements(dag)
+        yield from self._offer_calls()
         yield from self._mark_definitions()
         others = [value for dag in self._dags.values() for value in dag.past.other_blobs]
         given = (dag.started.data for dag in self._dags.values() if dag.ended is not None)
@@ -393,7 +414,24 @@ class Retry:
         except PeerError as problem:
             raise self._refusal(f"{problem}; {restart_advice(self._old)}") from problem
 
-    def _read_into(self, dag_run: str, reader: History | InstanceResults) -> Steps[None]:
+    def _read_calls(self, dag: OldDag, refused: Sequence[int]) -> Steps[None]:
+        """Tasks that have started dags, or were `refused` one, have done more than their results can stand for."""
+        name, has_archive = dag.started.name, CALLS in dag.old_spec.reusing
+        if not has_archive and not dag.history.table.called:
+            return
+        archive, page = CallArchive(self._old.run, dag.history), 0
+        while has_archive:
+            (data,) = yield from self._ask(GetBlob(self._old.run, archive_key(name, page)))
+            if not isinstance(data, bytes):
+                break
+            archive.load(wire.decode(EarlierCalls, data))
+            page += 1
+        yield from self._read_into(name, archive)
+        for task in (*refused, *self._selection.requesters_in(name)):
+            archive.discard(archive.paths[task])
+        self._offers[name] = CallOffers(dag, archive)
+
+    def _read_into(self, dag_run: str, reader: History | InstanceResults | CallArchive) -> Steps[None]:
         since = 0
         while batches := (yield from self._read_log(dag_run_id(self._old.run, dag_run), since)):
             reader.read(entry for batch in batches for entry in batch.entries)
@@ -408,6 +446,8 @@ class Retry:
                     why = dag.rerun.get(task) or stale.get(task)
                     why = why or _why_open(dag.past, task)
                     yield Rerun(name, dag.past.name(task), why, task in dag.edited)
+        for name, offers in self._call_offers():
+            yield from (Rerun(name, task, why) for task, why in offers.reruns())
         if self._revision is not None:
             present = {started.key for started in self._started if started.name in self._dags}
             for dag_name in self._revision.spec.autostart:
@@ -435,6 +475,7 @@ class Retry:
             for dag in self._dags.values()
             for name in (*dag.past.ran_at_most_once, *(dag.translation.ran if dag.translation else ()))
         ]
+        found += [f"{task!r} of {name}" for name, offers in self._call_offers() for task in offers.ran_at_most_once()]
         if found and not self._rerun_at_most_once:
             raise self._refusal(
                 f"tasks with at_most_once would run again, and may have run already: task {', task '.join(found)}; "
@@ -522,9 +563,8 @@ class Retry:
     def _offer_elements(self, dag: OldDag) -> Steps[None]:
         if not dag.reusing or self._inspector is None:
             return
-        requester = (self._selection.requester(started) for started in self._started)
         excluded = [task for task, why in dag.stale.items() if why == FORCED]
-        excluded += [task for each, task in requester if each is dag and task is not None]
+        excluded += map(dag.history.root, self._selection.requesters_in(dag.started.name))
         elements = InstanceResults(dag.history, dag.reusing, dict.fromkeys(excluded))
         yield from self._read_into(dag.started.name, elements)
         offers = list(elements.reusable())
@@ -542,12 +582,21 @@ class Retry:
         for start in range(0, len(requests), _OFFERED_COUNT):
             yield from self._ask(*requests[start : start + _OFFERED_COUNT])
 
+    def _offer_calls(self) -> Steps[None]:
+        for _, offers in self._call_offers():
+            existing = yield from self._copy(blobs := offers.blobs())
+            gone = {value.blob: None for value, exists in zip(blobs, existing, strict=True) if not exists}
+            for requests in offers.requests(self._new, gone, may_repeat=self._rerun_at_most_once):
+                yield from self._ask(*requests)
+
     def _mark_definitions(self) -> Steps[None]:
         """Tell the nodes which instances may have a result, and which tasks must not use the cache."""
         reusing: dict[str, dict[str, None]] = {}
         for dag in self._dags.values():
             names = reusing.setdefault(dag.spec.name, {})
             names.update((dag.old_spec.tasks[task].name, None) for task in dag.reusing)
+            if dag.started.name in self._offers:
+                names[CALLS] = None
         for name, names in reusing.items():
             if names or self._forced:
                 (data,) = yield from self._ask(GetBlob(self._new, f"dag/{name}"))
@@ -618,7 +667,9 @@ class Retry:
                 number = dag.number(row.task)
                 if row.state is State.SKIPPED or number is None or fold.states[number].is_final:
                     continue
-                end = _without_notes(replace(row.entry, task=number, value=replace(row.value, holder=NO_NODE)))
+                end = _without_notes(
+                    replace(dag.history.entry_of(row), task=number, value=replace(row.value, holder=NO_NODE))
+                )
                 if end.temporary is not None:  # They may have been removed since.
                     end = replace(end, temporary=replace(end.temporary, absent=end.temporary.names))
                 # Tasks that are skipped as a consequence may have another state in the old run, which was stopping.
@@ -677,7 +728,9 @@ class Retry:
         requester = self._dags.get(dag_run_name(run)) if workflow_of(run) == self._old.run else None
         if requester is None or task is None:
             return key
-        number = requester.number(task)
+        number = requester.number(root := requester.history.root(task))
+        if root != task:  # The kept root stands for the called task.
+            key = f"{key}.{task}"
         # If the list is split again, the instance gets another number, so this dag run is not requested again.
         place = f"{task}.gone" if number is None else number
         return f"{dag_run_id(self._new, dag_run_name(run))}/{place}/{key.split('/', run.count('/') + 2)[-1]}"

@@ -4,7 +4,8 @@ Invariant: the selection only shrinks. A task that depends on one that runs agai
 a task has started are kept only while it would start them in the same way.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 
 from meshflow.core.retry.changes import (
     DAG_CHANGED,
@@ -71,7 +72,7 @@ class OldDag(Struct, frozen=False):
         self.past = PreviousDag(self.spec)
         self.past.take_over(self.history, self.translation.numbers, self.rerun, self.stale)
         for task in refused:
-            if (number := self.translation.number(task)) is not None:
+            if (number := self.translation.number(self.history.root(task))) is not None:
                 self.past.refuse(number)
         if len(self.past.kept) < self.past.total_count:
             self.ended = None
@@ -83,8 +84,8 @@ class OldDag(Struct, frozen=False):
         return None if found is None else self.number_now(found)
 
     def keeps(self, task: int) -> bool:
-        """Whether the task or instance with this old number keeps its result."""
-        return self.translation is not None and self.translation.number(task) in self.past.kept
+        """Whether the task or instance with this old number keeps its result; for a called task, its root."""
+        return self.translation is not None and self.translation.number(self.history.root(task)) in self.past.kept
 
     def number_now(self, task: int) -> int | None:
         """The number in the new run of a task with this number in `past`."""
@@ -107,10 +108,10 @@ class Selection:
         self._numbers: dict[str, dict[str, int]] = {}
         """For each dag, the current numbers of its tasks by name."""
 
-    def compare(self, forced: Collection[str], *, is_revised: bool) -> str:
+    def compare(self, forced: Collection[str], *, is_revised: bool, called: Collection[str] = ()) -> str:
         """Find the tasks that must run again because of a change of the workflow, or because they are `forced`.
-        Returns a problem with these names; empty: there is none."""
-        unknown = dict.fromkeys(forced)
+        Returns a problem with these names; empty: there is none. `called` are those of called tasks."""
+        unknown = {name: None for name in forced if name not in called}
         for dag in self.dags.values():
             numbers = self._numbers.get(dag.spec.name) or {
                 task.name: place for place, task in enumerate(dag.spec.tasks)
@@ -163,6 +164,8 @@ class Selection:
     def is_kept(self, attempt: RecordedAttempt) -> bool:
         """Whether its task keeps its result. For a request: whether the task runs again, and finds that dag run."""
         dag = self.dags.get(attempt.dag_run)
+        if attempt.started and dag is not None and dag.history.root(attempt.task) != attempt.task:
+            return False
         is_kept = dag is not None and dag.keeps(attempt.task)
         return attempt.started in self.dags and dag is not None and not is_kept if attempt.started else is_kept
 
@@ -200,7 +203,8 @@ class Selection:
         return self._numbers[dag.spec.name].get(dag.old_spec.tasks[task].name)
 
     def mark_rerun(self, dag: OldDag, task: int, why: str) -> None:
-        """Let the task or instance with this old number run again."""
+        """Let the task or instance with this old number run again; for a called task, its root."""
+        task = dag.history.root(task)
         if dag.history.place(task)[1] is not None:
             dag.stale.setdefault(task, why)
         elif (number := self._number(dag, task)) is not None:
@@ -246,8 +250,12 @@ class Selection:
         """Whether a dag run would be started in the same way by the task with this old number."""
         if requester is None or task is None:
             return True
-        mapped, index = requester.history.place(task)
+        root = requester.history.root(task)
+        mapped, index = requester.history.place(root)
         number = self._number(requester, mapped)
+        if root != task:  # A task that is called again has another number, and so cannot find its dag runs.
+            is_changed = number is None or number in requester.rerun or root in requester.stale
+            return not is_changed and requester.history.keepable_end(root) is not None
         if index is not None and number in requester.rerun:
             return False
         return (
@@ -284,6 +292,18 @@ class Selection:
         """Whether the dag run started automatically, or the dag run of the task that has started it is kept."""
         run = run_of(started.key)
         return workflow_of(run) != self._run or dag_run_name(run) in self.dags
+
+    def requesters_in(self, dag_run: str) -> Sequence[int]:
+        """The old numbers of the tasks of this dag run that have started dag runs."""
+        return self._requesters.get(dag_run, ())
+
+    @cached_property
+    def _requesters(self) -> dict[str, list[int]]:
+        found: dict[str, list[int]] = {}
+        for dag, task in map(self.requester, self.started):
+            if dag is not None and task is not None:
+                found.setdefault(dag.started.name, []).append(task)
+        return found
 
     def requester(self, started: DagStarted) -> tuple[OldDag | None, int | None]:
         """The dag run and the old number of the task that have started this dag run; None: it started automatically."""

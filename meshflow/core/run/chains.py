@@ -48,7 +48,7 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
     kind = first.queue, first.priority, run.profile_of(first)
     while len(found) < limit and (child := run.only_child(last)) is not None:
         spec = run.tasks.shapes[child]
-        is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind
+        is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind and child not in run.calls.callers
         if not (
             is_similar and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number
         ):

@@ -228,7 +228,9 @@ class DagRun(TaskGraph):
 
     def kind(self, task: int) -> object:
         """The properties that all tasks of a pack have in common."""
-        return (None if task in self._mapped or task in self.calls.specs else self._kind(task)) or task
+        return (
+            None if task in self._mapped or task in self.calls.specs or task in self.calls.callers else self._kind(task)
+        ) or task
 
     def _kind(self, task: int) -> object:
         return kind_of(self.tasks.shapes[task], self.attempts[task], self._parents[task])
@@ -329,7 +331,7 @@ class DagRun(TaskGraph):
 
     def _add_call(self, entry: TaskCalled) -> Step:
         dag = called_dag(entry, self.total_count, [self.tasks.names[task] for task in entry.arguments.values()])
-        tasks = self.calls.add(entry, dag, self.tasks.names[entry.caller]).tasks
+        tasks = self.calls.add(entry, dag, self.path_of(entry.caller), self.attempts[entry.caller]).tasks
         inherited = self.profile_of(self.tasks.shapes[entry.caller])
         self._profiles.update({code: profile or inherited for code, profile in dag.profiles.items()})
         self._append(dag)

@@ -12,7 +12,7 @@ Invariants:
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from meshflow.ids import short_digest
+from meshflow.core.run.call_paths import call_path
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
@@ -59,11 +59,6 @@ def translate(name: str, names: Mapping[str, str]) -> str:
     return names.get(name) or names.get(mapped, mapped) + bracket + index
 
 
-def call_path(caller_path: str, site: str) -> str:
-    """Identifies a call by the names and arguments of all calls that have led to it, whatever their code is."""
-    return short_digest(f"{caller_path} {site}".encode(errors="surrogatepass"))
-
-
 class Call(Struct, frozen=False):
     """One call."""
 
@@ -91,6 +86,8 @@ class Caller(Struct, frozen=False):
     ended: list[Call] = field(default_factory=list)
     unrepeatable: Counter[str] = field(default_factory=Counter)
     """The number of calls with `at_most_once`, by the local name of their result."""
+    first_attempt: int = 0
+    """The attempt that has made the first call."""
 
 
 class TaskCalls:
@@ -110,13 +107,13 @@ class TaskCalls:
         self.changed: dict[int, None] = {}
         """The callers that have ended, or have a newly ended call. The owner empties this."""
 
-    def add(self, entry: TaskCalled, dag: CalledDag, caller_name: str) -> Call:
-        """Record a new call."""
+    def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> Call:
+        """Record a new call of this attempt at the caller."""
         first, count = next(iter(dag.tasks)), len(dag.tasks)
         call = Call(
             key=entry.key,
             caller=entry.caller,
-            path=call_path(self.path_of(entry.caller, caller_name), entry.site),
+            path=call_path(caller_path, entry.site),
             depth=self.depth_of(entry.caller) + 1,
             tasks=range(first, first + count),
             result=dag.result,
@@ -126,7 +123,7 @@ class TaskCalls:
             is_repeatable=not any(task.at_most_once for task in dag.tasks.values()),
             open_count=count,
         )
-        caller = self.callers.setdefault(entry.caller, Caller())
+        caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
         caller.by_key[call.key] = caller.open[call.key] = call
         if not call.is_repeatable:
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
@@ -138,11 +135,6 @@ class TaskCalls:
     def depth_of(self, task: int) -> int:
         """The number of callers above a task."""
         return self.of_task[task].depth if task in self.of_task else 0
-
-    def path_of(self, task: int, name: str) -> str:
-        """An identity of the task with this name that does not depend on timing, as the numbers in names do."""
-        call = self.of_task.get(task)
-        return name if call is None else f"{call.path}/{translate(name, call.local_names)}"
 
     def note_opened(self, task: int, opened: Sequence[int]) -> None:
         """A task has got these instances, or is open again itself."""

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
+from meshflow.core.run.call_paths import instance_paths
 from meshflow.core.run.task_calls import CalledDag, TaskCalls
 from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec
 from meshflow.protocol.records import RowInputs, TaskEnded
@@ -72,6 +73,18 @@ class TaskGraph:
         """`{mapped task: the labels of its instances, as lines}`."""
         self._inputs: dict[int, RowInputs | None] = {}
         """Their inputs."""
+        self._instance_paths: dict[int, str] = {}
+
+    def path_of(self, task: int) -> str:
+        """The path of a task or instance (`call_paths.py`)."""
+        if (mapped := self._mapped.get(task)) is None:
+            call, name = self.calls.of_task.get(task), self.tasks.names[task]
+            return name if call is None else f"{call.path}/{call.local_names[name]}"
+        if task not in self._instance_paths:
+            instances, labels = self._instances[mapped], self._labels.get(mapped, "").split("\n")
+            paths = instance_paths(self.path_of(mapped), labels + [""] * (len(instances) - len(labels)))
+            self._instance_paths.update(zip(instances, paths, strict=False))
+        return self._instance_paths[task]
 
     def spec_of(self, task: int) -> TaskSpec:
         """The definition of a task that is no instance."""

@@ -209,6 +209,15 @@ def _restore_files(recorded: Iterable[Dependency]) -> bool:
     return restore(saved)
 
 
+def restore_if_valid(recorded: Sequence[Dependency], view: View) -> bool:
+    """Whether a result of the retried run with these dependencies holds. If so, its saved files are put back."""
+    if key_inputs(recorded):
+        from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
+
+        view = view._replace(inputs=Volumes().state_of)
+    return not first_change(recorded, view) and _restore_files(recorded)
+
+
 def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: MultiTaskData) -> AttemptEnd | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
     run = workflow_of(job.attempt.run)
@@ -218,12 +227,7 @@ def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: Mult
         if not isinstance(found, bytes):
             return None
         end = wire.decode(TaskEnded, found)
-        recorded, view = dependencies.decode(end.dependencies).dependencies, view_of(client, job, task)
-        if key_inputs(recorded):
-            from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
-
-            view = view._replace(inputs=Volumes().state_of)
-        if first_change(recorded, view) or not _restore_files(recorded):
+        if not restore_if_valid(dependencies.decode(end.dependencies).dependencies, view_of(client, job, task)):
             return None
         value = client.ask(GetBlob(run, end.value.blob)) if end.value.blob else end.value.inline
         if not isinstance(value, bytes):

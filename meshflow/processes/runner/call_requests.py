@@ -86,7 +86,9 @@ class CallRequests:
 
 
 def _given_to(task: BaseTask) -> object:
-    return task.name, *map(vars(task).get, ("_arguments", "_keywords", "_lists"))
+    """Without the lists of a map, so that a retry finds its rows if others were added or removed."""
+    own = vars(task)
+    return task.name, own.get("_arguments"), own.get("_keywords"), task.job_options.at_most_once and own.get("_lists")
 
 
 def _label(call: WiredCall) -> str:

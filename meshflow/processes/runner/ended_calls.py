@@ -1,21 +1,28 @@
 """The ended calls of the running task, as its process learns them from the owner.
 
 Invariant: of several ended calls, the *first* is the one whose key has ended first in the log. Later ends cannot change
-that, so a repeated task gets the same answers.
+that, so a repeated task gets the same answers. The calls that had ended before a retry come first, in their old order.
 """
 
 import threading
 from collections.abc import Callable, Sequence
 
+from meshflow.processes.runner.earlier_order import EarlierOrder
+from meshflow.protocol import wire
+from meshflow.protocol.earlier_calls import EarlierCalls
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnd, CallEnds, ReadEnds
 
 
 class EndedCalls:
-    """Any thread may use it. `read` sends a request with an action. The ends of earlier attempts are read at once."""
+    """Any thread may use it. `read` sends a request with an action. The ends of earlier attempts are read at once.
+    `read_blob` reads from the store of the run."""
 
-    def __init__(self, read: Callable[[str, ReadEnds], CallEnds]) -> None:
+    def __init__(self, read: Callable[[str, ReadEnds], CallEnds], read_blob: Callable[[str], object]) -> None:
+        answer = read(CALL, ReadEnds(0))
+        stored = read_blob(answer.earlier) if answer.earlier else None
+        self._earlier = EarlierOrder(wire.decode(EarlierCalls, stored) if isinstance(stored, bytes) else EarlierCalls())
         self.by_key: dict[str, CallEnd] = {}
-        self.order: list[str] = []
+        self.order = [""] * len(self._earlier.calls)
         """The keys in the order of their first ends. A superseded call keeps its place while it runs again."""
         self.ranks: dict[str, int] = {}
         """The place of each key in `order`."""
@@ -23,8 +30,14 @@ class EndedCalls:
         self._read = read
         self._changed = threading.Condition()
         self._is_reading = False
-        while self._add(read(CALL, ReadEnds(self.count))):
-            pass
+        while self._add(answer):
+            answer = read(CALL, ReadEnds(self.count))
+
+    def expect(self, name: str, key: str, site: str) -> None:
+        """The task makes this call. Raises as `EarlierOrder.rank`."""
+        with self._changed:
+            if (rank := self._earlier.rank(name, key, site)) is not None:
+                self.ranks[key], self.order[rank] = rank, key
 
     def first(self, keys: Sequence[str]) -> CallEnd:
         """Wait for the first of these calls."""

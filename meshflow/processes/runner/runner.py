@@ -75,6 +75,7 @@ from meshflow.protocol.jobs import (
 from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
 from meshflow.protocol.records import State, Temporary, Value
 from meshflow.protocol.structs import replace
+from meshflow.protocol.task_calls import FIRST_ATTEMPT
 from meshflow.sources import importer
 from meshflow.system import process_group, process_tree
 from meshflow.system.error_analysis import foreign_text
@@ -416,6 +417,8 @@ class TaskRunner:
             raise exc
         observer.record_versions()
         record, outcome = observer.end(), failure_outcome(exc, self._running)
+        if self._caller is not None:
+            outcome = replace(outcome, task=self._caller.failed_call(exc))
         process_tree.await_sigterm_after(foreign_text(exc))
         return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=pickle_for_log(exc))
 
@@ -449,6 +452,15 @@ class TaskRunner:
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             return self._split(task, replace(job, name=name), number, files)
         client, data = TaskClient(self._link, number), input_of(job, name, files)
+        offer = None
+        if job.called:
+            from meshflow.processes.runner.offers import Offer  # Most runs have no called tasks.
+
+            offer = Offer(client, job, job.called, task, data)
+            if (kept := offer.answer()) is not None:
+                observer.end()
+                return kept
+            job = replace(job, forced=(*job.forced, name)) if offer.is_forced else job
         if isinstance(task, CallableStep):
             data = task.bind_inputs(data)
         if isinstance(task, Step) and task.is_reusable:
@@ -456,7 +468,7 @@ class TaskRunner:
         answer, entry = _answer_for(client, job, task, self._bundles[job.payload], name, data)
         if answer is not None:
             observer.end()
-            return answer
+            return offer.with_digest(answer) if offer else answer
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
         trace = observer.trace() if task._is_traced(job.forced) else None
@@ -498,7 +510,7 @@ class TaskRunner:
         is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
         if entry is not None and not is_interrupted:
             entry.save(ended)
-        return _with_temporary(ended, task, job)
+        return _with_temporary(offer.with_digest(ended) if offer else ended, task, job)
 
     def _make_caller(self, client: TaskClient, task: BaseTask, job: SingleJob) -> "TaskCaller":
         from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
@@ -525,7 +537,11 @@ class TaskRunner:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
         identity = job.called.path if job.called else name
-        attempt = random_streams.attempt_name(job.attempt.run, identity, job.attempt.attempt)
+        seeded_as = job.attempt.attempt
+        for word in job.forced:
+            if word.startswith(FIRST_ATTEMPT):
+                seeded_as = int(word.removeprefix(FIRST_ATTEMPT))
+        attempt = random_streams.attempt_name(job.attempt.run, identity, seeded_as)
         random_streams.begin(f"{self._dag_name}/{identity}", (), attempt)
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.record_code(digest, bundle.pop_code())

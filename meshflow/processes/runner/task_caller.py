@@ -12,7 +12,8 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from meshflow.dependencies.observer import observer
-from meshflow.errors import RequestFailed, TaskFailed
+from meshflow.errors import RequestFailed, TaskFailed, UsageError
+from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.call_site import is_in_cleanup
 from meshflow.models.task import BaseTask
@@ -32,6 +33,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
+from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     CALL,
@@ -73,7 +75,10 @@ class TaskCaller:
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(task._defaults), self._settings.project, job.queue)
         self._requests = CallRequests(bundle, self._settings)
-        self._ends = EndedCalls(lambda action, request: self._ask(CallEnds, request, action))
+        self._ends = EndedCalls(
+            lambda action, request: self._ask(CallEnds, request, action),
+            lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
+        )
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
         self._unread: dict[str, None] = {}
@@ -105,6 +110,10 @@ class TaskCaller:
             self._settings.complete_steps(call)
             fingerprints = self._settings.fingerprints()
             identity = self._requests.identify(call, fingerprints)
+            try:
+                self._ends.expect(call.dag.result_task, identity.key, identity.site)
+            except UsageError as refusal:
+                self._refuse(CallsRefused(str(refusal)))
             if (end := self._ends.by_key.get(identity.key)) is not None:
                 name = end.name
             else:
@@ -192,6 +201,7 @@ class TaskCaller:
             failed = TaskFailed(f"task {failure.task!r}: {summary}")
             error = with_type_of(failed, TimeoutError()) if cause is Cause.TIMEOUT else failed
         remote = RemoteTraceback(f"in task {failure.task!r}:\n{details or summary}\n")
+        vars(remote)["called_task"] = failure.task
         BaseException.__setattr__(error, "__cause__", remote)  # The error may be a frozen dataclass.
         return error
 
@@ -227,6 +237,15 @@ class TaskCaller:
             self._forwarded = self._completed(whole._key).key
             return None
         return map_leaves(returned, _result_if_handle) if handles else returned
+
+    @staticmethod
+    def failed_call(error: BaseException | None) -> str:
+        """The called task whose failure is this error of the caller, or its declared cause; empty: there is none."""
+        seen = set()
+        while error is not None and not isinstance(error, RemoteTraceback) and id(error) not in seen:
+            seen.add(id(error))
+            error = error.__cause__ or (error.exceptions[0] if isinstance(error, BaseExceptionGroup) else None)
+        return getattr(error, "called_task", "")
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
         """The end of the attempt, as the owner must learn it."""

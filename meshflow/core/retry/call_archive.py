@@ -1,0 +1,129 @@
+"""The called tasks of a dag run and of the runs that it retries, by their paths (`core/run/call_paths.py`).
+
+The log of a retry lacks the descendants of kept callers, and the calls that the retry has not reached. So each retry
+stores this *archive*, and the next retry adds the log to it.
+
+Invariant: an end stays until another end replaces it. Whether it holds is decided when its task is called again.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from meshflow.core.retry.history import History
+from meshflow.core.run.call_paths import call_path, instance_paths
+from meshflow.core.run.task_table import AttemptRow, attempt_rows
+from meshflow.ids import NO_NODE, RunId
+from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
+from meshflow.protocol.graph import OF_LISTS
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import Entry, State, TaskCalled
+from meshflow.protocol.structs import Struct, replace
+
+
+class _LoggedCall(Struct, frozen=False):
+    caller: int
+    site: str
+    is_cleanup: bool
+    open: dict[int, None]
+
+
+class CallArchive:
+    """For a dag run of `run` whose `history` is complete. Pass the stored pages to `load`, then the log to `read`."""
+
+    def __init__(self, run: RunId, history: History) -> None:
+        self.tasks: dict[str, EarlierTask] = {}
+        self.calls: dict[str, dict[str, EarlierCall]] = {}
+        """By the paths of their callers, and their sites."""
+        self.paths: dict[int, str] = {}
+        """Of all tasks in the log."""
+        self._run, self._history, self._table = run, history, history.table
+        self._logged: dict[int, _LoggedCall] = {}
+        """The call of each called task and instance."""
+        self._dags = iter({dag.result: dag for dag in self._table.called.values()}.values())
+        self._callers = dict.fromkeys(task.caller for task in self._table.tasks)
+        for task in range(len(history.spec.tasks)):
+            self._set_path(task, history.name(task))
+
+    def _set_path(self, task: int, path: str) -> None:
+        instances = self._table.instances.get(task, ())
+        labels = [self._table.tasks[each].label for each in instances]
+        self.paths.update(zip((task, *instances), (path, *instance_paths(path, labels)), strict=True))
+
+    def load(self, page: EarlierCalls) -> None:
+        """Add what the old run has got from the runs before it."""
+        self.tasks.update((task.path, task) for task in page.tasks)
+        for call in page.calls:
+            self.calls.setdefault(call.caller, {})[call.site] = call
+
+    def read(self, entries: Iterable[Entry]) -> None:
+        """Process the next entries of the log."""
+        for entry in entries:
+            if isinstance(entry, TaskCalled):
+                self._add_call(entry)
+            for row in attempt_rows((entry,), self._logged):
+                if row.is_last:
+                    self._add_result(row)
+                    self._note_end(row)
+
+    def _add_call(self, entry: TaskCalled) -> None:
+        dag, caller = next(self._dags), self.paths[entry.caller]
+        tasks = [each for task in dag.tasks for each in (task, *self._table.instances.get(task, ()))]
+        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, dict.fromkeys(tasks))
+        self._logged.update(dict.fromkeys(tasks, logged))
+        key = "" if len(tasks) > 1 or entry.arguments or dag.result in self._callers else entry.key
+        calls, name = self.calls.setdefault(caller, {}), dag.local_names[dag.tasks[dag.result].name]
+        known = calls.setdefault(entry.site, EarlierCall(caller, entry.site, name, key))
+        if known.key not in ("", entry.key):
+            calls[entry.site] = replace(known, key=key, has_ended=False)
+        for task, spec in dag.tasks.items():
+            self._set_path(task, f"{call_path(caller, entry.site)}/{dag.local_names[spec.name]}")
+            for each in (task,) if spec.splits is None else self._table.instances.get(task, ()):
+                if not spec.is_builtin:
+                    self._add_task(each, caller, dag.local_names[spec.name])
+
+    def _add_task(self, task: int, caller: str, defined_as: str) -> None:
+        path, view = self.paths[task], self._table.tasks[task]
+        known = self.tasks.get(path) or EarlierTask(path, caller, view.name, defined_as)
+        is_unrepeatable = view.at_most_once and self._history.may_have_run(task)
+        self.tasks[path] = replace(known, name=view.name, is_unrepeatable=known.is_unrepeatable or is_unrepeatable)
+        while is_unrepeatable and (logged := self._logged.get(task)):
+            calls, task = self.calls[self.paths[logged.caller]], logged.caller
+            calls[logged.site] = replace(calls[logged.site], is_unrepeatable=True)
+
+    def _add_result(self, row: AttemptRow) -> None:
+        """A task that cleans up runs again with its caller. A step with temporary outputs has its receipt."""
+        path, spec = self.paths[row.task], self._table.spec_of(row.task)
+        if path not in self.tasks or row.state is State.SKIPPED or self._history.keepable_end(row.task) is None:
+            return
+        is_cleanup = (self._logged[row.task].is_cleanup or spec.always) and not spec.at_most_once
+        end, code = None, spec.fingerprint.partition(OF_LISTS)[0]
+        if code and not is_cleanup and row.temporary is None and row.limit is None:
+            summary = row.outcome.summary if row.outcome.cause is Cause.REUSED else f"kept: from run {self._run}"
+            end = replace(self._history.entry_of(row), value=replace(row.value, holder=NO_NODE))
+            end = with_outcome(end, Outcome(Cause.REUSED, summary, input_digest=row.outcome.input_digest))
+        self.tasks[path] = replace(self.tasks[path], code=code, end=end, is_forced=False)
+
+    def _note_end(self, row: AttemptRow) -> None:
+        """A call that was cut short gets no place in the order."""
+        logged = self._logged[row.task]
+        if row.state is State.CANCELLED or row.outcome.cause in (Cause.RUN_STOPPED, Cause.RUN_ABORTED):
+            return
+        logged.open.pop(row.task, None)
+        calls = self.calls[self.paths[logged.caller]]
+        if not logged.open and not calls[logged.site].has_ended:
+            calls[logged.site] = replace(calls.pop(logged.site), has_ended=True)
+
+    def logged_tasks(self) -> Iterator[tuple[int, EarlierTask]]:
+        """The tasks that the old run itself has called, with their numbers."""
+        return ((task, self.tasks[self.paths[task]]) for task in self._logged if self.paths[task] in self.tasks)
+
+    def with_callers(self, path: str) -> Iterator[EarlierTask]:
+        """The task with this path and the tasks above it, without the root."""
+        while task := self.tasks.get(path):
+            yield task
+            path = task.caller
+
+    def discard(self, path: str) -> None:
+        """The task must run again, and so must its callers."""
+        for task in self.with_callers(path):
+            self.tasks[task.path] = replace(task, end=None)

@@ -1,0 +1,177 @@
+"""What a retry offers to the callers that run again, and to the tasks that they call.
+
+The calls are only known when the current code makes them. So each earlier result is saved in the new run under its
+path. The called task looks for it there, and checks whether it holds (`processes/runner/offers.py`).
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from meshflow.core.retry.call_archive import CallArchive
+from meshflow.core.retry.changes import ARGUMENT, FORCED, NEW, NOT_COMPLETED, parents_of
+from meshflow.core.retry.selection import OldDag
+from meshflow.core.run.call_paths import split_root
+from meshflow.core.run.task_calls import translate
+from meshflow.ids import RunId
+from meshflow.protocol import dependencies, wire
+from meshflow.protocol.dependencies import Kind
+from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask, archive_key, offer_key, order_key
+from meshflow.protocol.graph import OF_LISTS, DagSpec, TaskSpec
+from meshflow.protocol.records import Value
+from meshflow.protocol.requests import PutBlob
+from meshflow.protocol.structs import replace
+
+T = TypeVar("T")
+
+_BATCH_COUNT, _BATCH_BYTES = 256, 4 * 1024 * 1024
+
+
+class CallOffers:
+    """For one dag run. All methods but `force` need its final selection of ends."""
+
+    def __init__(self, dag: OldDag, archive: CallArchive) -> None:
+        self._dag, self._archive = dag, archive
+        self._roots = {path: task for task, path in archive.paths.items() if dag.history.root(task) == task}
+
+    def force(self, names: Collection[str]) -> Iterator[tuple[str, int]]:
+        """Let the called tasks with these names run again. The name of a function stands for all its calls. Yields each
+        name that was found, with the old number of a task of the dag that must run again for it."""
+        archive = self._archive
+        logged = {task.name: task.path for _, task in archive.logged_tasks()}
+        for task in [*archive.tasks.values()] if names else ():
+            root = self._root(task.path)
+            own = (task.name, task.name.rpartition("[")[0]) if logged.get(task.name, task.path) == task.path else ()
+            for name in (task.defined_as, *own):
+                if name in names and root is not None:
+                    archive.tasks[task.path] = replace(task, is_forced=True)
+                    archive.discard(task.path)
+                    yield name, root
+
+    def _root(self, path: str) -> int | None:
+        """The old number of the root; None: the old run has not had this task."""
+        return self._roots.get(split_root(path)[0])
+
+    def _is_kept(self, path: str) -> bool:
+        return (root := self._root(path)) is not None and self._dag.keeps(root)
+
+    def _is_open(self, path: str) -> bool:
+        """Whether the root may run in the new run."""
+        root = self._root(path)
+        return root is None or (not self._dag.keeps(root) and self._map_number(root) is not None)
+
+    def _map_number(self, root: int) -> int | None:
+        """The current number of a root, or of its map."""
+        return self._dag.number(self._dag.history.place(root)[0])
+
+    @property
+    def count(self) -> int:
+        """The number of results that are offered."""
+        return sum(task.end is not None and self._is_open(task.path) for task in self._archive.tasks.values())
+
+    def _repeated(self) -> Iterator[EarlierTask]:
+        archive, history = self._archive, self._dag.history
+        failed = [task for number, task in archive.logged_tasks() if history.keepable_end(number) is None]
+        forced = [task for task in archive.tasks.values() if task.is_forced]
+        for path, task in {task.path: task for task in (*failed, *forced)}.items():
+            if self._is_open(path) and all(each.end is None for each in archive.with_callers(path)):
+                yield task
+
+    def reruns(self) -> Iterator[tuple[str, str]]:
+        """The called tasks that are known to run again if they are called again, each with the reason."""
+        return ((task.name, FORCED if task.is_forced else NOT_COMPLETED) for task in self._repeated())
+
+    def ran_at_most_once(self) -> list[str]:
+        """The names of the unrepeatable tasks that would run again, or that might not find their earlier attempts."""
+        once = [task for task in self._archive.tasks.values() if task.is_unrepeatable and not self._is_kept(task.path)]
+        found = [task for task in self._repeated() if task.is_unrepeatable]
+        changed, has_new = self._with_other_inputs() if once else {}, NEW in self._dag.rerun.values()
+        for task in once:
+            if (root := self._root(task.path)) is not None:
+                mapped, index = self._dag.history.place(root)
+                if mapped in changed and (index is not None or has_new):  # Another root may do its work now.
+                    found.append(task)
+        return [*{task.name: None for task in found}]
+
+    def _with_other_inputs(self) -> dict[int, None]:
+        """The old numbers of the tasks of the dag that are gone, or may get other arguments, lists or results."""
+        dag, history = self._dag, self._dag.history
+        lost = {history.place(task)[0] for task in self._roots.values() if self._loses_result(task)}
+        found = {edge.child: None for edge in dag.old_spec.edges if edge.parent in lost}
+        before, now = parents_of(dag.old_spec), parents_of(dag.spec)
+        for task, old in enumerate(dag.old_spec.tasks):
+            number = dag.number(task)
+            if (
+                number is None
+                or before[task] != now[number]
+                or _arguments(dag.old_spec, old) != _arguments(dag.spec, dag.spec.tasks[number])
+            ):
+                found[task] = None
+        return found
+
+    def _loses_result(self, task: int) -> bool:
+        return self._dag.history.keepable_end(task) is not None and not self._dag.keeps(task)
+
+    def blobs(self) -> list[Value]:
+        """The large results, which the new run needs."""
+        values = (task.end.value for task in self._archive.tasks.values() if task.end and task.end.value.blob)
+        return [*{value.blob: value for value in values}.values()]
+
+    def requests(self, run: RunId, gone: Collection[str], *, may_repeat: bool) -> Iterator[Sequence[PutBlob]]:
+        """Batches that store the offers and the archive in the new run. `gone` are the keys of the `blobs` that no
+        longer exist. `may_repeat`: the user allows unrepeatable tasks to run again."""
+        return _batches((PutBlob(run, key, data), len(data)) for key, data in self._contents(gone, may_repeat))
+
+    def _contents(self, gone: Collection[str], may_repeat: bool) -> Iterator[tuple[str, bytes]]:
+        dag_run, history = self._dag.started.name, self._dag.history
+        names = {history.name(number): task.name for number, task in enumerate(self._dag.old_spec.tasks)}
+        tasks: list[tuple[EarlierTask, int]] = []
+        calls: list[EarlierCall] = []
+        for old in self._archive.tasks.values():
+            task = replace(old, path=_renamed(old.path, names), caller=_renamed(old.caller, names))
+            if task.end and (task.end.value.blob in gone or (task.path != old.path and _has_drawn(task))):
+                task = replace(task, end=None)
+            offer = wire.encode(replace(task, is_unrepeatable=False) if may_repeat else task)
+            tasks.append((task, len(offer)))
+            if self._is_open(old.path):
+                yield offer_key(dag_run, task.path), offer
+        for path, by_site in self._archive.calls.items():
+            own = [replace(call, caller=_renamed(path, names)) for call in by_site.values()]
+            if self._is_open(path):
+                own = [replace(call, is_unrepeatable=False) for call in own] if may_repeat else own
+                yield order_key(dag_run, own[0].caller), wire.encode(EarlierCalls(tuple(own)))
+            calls += own
+        pages = [EarlierCalls(tasks=batch) for batch in _batches(tasks)]
+        pages += map(EarlierCalls, _batches((call, 0) for call in calls))
+        for number, page in enumerate(pages):
+            yield archive_key(dag_run, number), wire.encode(page)
+
+
+def _arguments(spec: DagSpec, task: TaskSpec) -> object:
+    """The digests of the arguments and lists of a task. In a large dag, only the whole fingerprint is known."""
+    if not (ingredients := (spec.ingredients or {}).get(task.fingerprint)):
+        return task.fingerprint
+    given = {name: digest for name, digest in ingredients.items() if name.startswith(ARGUMENT)}
+    return given, task.fingerprint.partition(OF_LISTS)[2]
+
+
+def _renamed(path: str, names: dict[str, str]) -> str:
+    root, rest = split_root(path)
+    return translate(root, names) + rest
+
+
+def _has_drawn(task: EarlierTask) -> bool:
+    """Whether its result has seeded random numbers, which follow from its path."""
+    recorded = dependencies.decode(task.end.dependencies if task.end else b"").dependencies
+    return any(each.kind is Kind.STREAM for each in recorded)
+
+
+def _batches(sized: Iterable[tuple[T, int]]) -> Iterator[tuple[T, ...]]:
+    batch, batch_bytes = list[T](), 0
+    for item, size_bytes in sized:
+        batch.append(item)
+        batch_bytes += size_bytes
+        if len(batch) >= _BATCH_COUNT or batch_bytes >= _BATCH_BYTES:
+            yield tuple(batch)
+            batch, batch_bytes = [], 0
+    if batch:
+        yield tuple(batch)

@@ -1,0 +1,34 @@
+"""In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
+
+from meshflow.errors import UsageError
+from meshflow.processes.runner.offers import REPEAT_ADVICE
+from meshflow.protocol.earlier_calls import EarlierCalls
+
+
+class EarlierOrder:
+    """Recognizes these calls when they are made again."""
+
+    def __init__(self, earlier: EarlierCalls) -> None:
+        self.calls = earlier.calls
+        self._ranks = {call.site: rank for rank, call in enumerate(self.calls)}
+        self._unrepeatable: dict[str, set[str]] = {}
+        """The sites of the unrepeatable calls that were not made again yet, by their names."""
+        for call in self.calls:
+            if call.is_unrepeatable:
+                self._unrepeatable.setdefault(call.name, set()).add(call.site)
+
+    def rank(self, name: str, key: str, site: str) -> int | None:
+        """The place of a new call in the earlier order of ends; None: it has none.
+
+        Raises:
+            UsageError: the call may repeat a task with `at_most_once`.
+        """
+        if (rank := self._ranks.get(site)) is None:
+            if self._unrepeatable.get(name):
+                raise UsageError(
+                    f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "
+                    f"called such a task; {REPEAT_ADVICE}"
+                )
+            return None
+        self._unrepeatable.get(name, set()).discard(site)
+        return rank if self.calls[rank].keeps_place(key) else None
