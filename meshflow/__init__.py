@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from meshflow.containers.container_task import ContainerTask
     from meshflow.core.notices import Notice
     from meshflow.core.reasons import Reason
-    from meshflow.errors import MeshflowError, TaskFailed
+    from meshflow.errors import MeshflowError, NoValueSent, TaskFailed
     from meshflow.executor import Executor
     from meshflow.models.action import Action
     from meshflow.models.wiring import Handle
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.output_marks import directory, optional, temp
     from meshflow.tasks.sheet_reader import read_rows
     from meshflow.tasks.shell_task import ShellTask
+    from meshflow.tasks.wait_task import wait_for
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
     from meshflow.views.references import Ambiguous, NotFound, WaitTimeout
@@ -78,6 +79,7 @@ __all__ = [
     "Line",
     "MeshflowError",
     "NoMesh",
+    "NoValueSent",
     "NotFound",
     "NotebookTask",
     "Notice",
@@ -113,6 +115,7 @@ __all__ = [
     "task",
     "temp",
     "wait",
+    "wait_for",
     "workflow",
 ]
 
@@ -131,7 +134,7 @@ _NAMES = {
     "containers.container_task": "ContainerTask",
     "core.notices": "Notice",
     "core.reasons": "Reason",
-    "errors": "MeshflowError TaskFailed",
+    "errors": "MeshflowError NoValueSent TaskFailed",
     "executor": "Executor",
     "models.action": "Action",
     "models.wiring": "Handle",
@@ -156,6 +159,7 @@ _NAMES = {
     "tasks.output_marks": "directory optional temp",
     "tasks.sheet_reader": "read_rows",
     "tasks.shell_task": "ShellTask",
+    "tasks.wait_task": "wait_for",
     "views.output": "Line",
     "views.plan": "RunPlan",
     "views.references": "Ambiguous NotFound WaitTimeout",

@@ -5,6 +5,7 @@
     ├── WorkflowError     the user's code or graph cannot run as it is
     ├── PeerError         a peer has sent invalid data; never leaves the node
     ├── StoreError        the store refused a request or cannot be reached; the shell repeats some requests
+    ├── NoValueSent       the timeout of a `wait_for` has passed
     ├── StopTask          not an error: a task raises it to end itself early
     └── AbortWorkflow     not an error: a task raises it to end its workflow
 
@@ -100,6 +101,10 @@ class StoreRefusal(StoreError):
 
 
 # --- control: what a task raises to end early ---
+
+
+class NoValueSent(MeshflowError, TimeoutError):
+    """The timeout of a `wait_for` has passed."""
 
 
 class StopTask(MeshflowError):

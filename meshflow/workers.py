@@ -156,7 +156,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     from meshflow.processes.supervisor.pool import SupervisorSettings
 
     node, mesh, retention = config.settings.node, config.settings.mesh, config.settings.retention
-    limits, notify = config.settings.limits, config.settings.notify
+    limits, notify, redis = config.settings.limits, config.settings.notify, config.settings.redis
     options: dict[str, Any] = {
         "queues": node.queues,
         "slots": node.slots,
@@ -191,6 +191,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_value_bytes=limits.max_value_bytes,
             max_output_bytes=limits.max_output_bytes,
             preload=node.preload,
+            kill_grace_s=node.cleanup_s,
             templates=node.templates,
             environments=node.environments,
         ),
@@ -199,7 +200,6 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "quiet": False,
         "sys_path": (*config.settings.libraries, *config.settings.workflows),
     }
-    redis = config.settings.redis
     port = given.pop("redis_port", None) or redis.port
     password = password_of(redis, "redis")
     options["redis"] = RedisOptions(

@@ -44,6 +44,7 @@ COMMANDS = {
     "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
     "debug": Entry("debug:debug", "Run one task of a run here, in a debugger, a profiler or a shell.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),
+    "send": Entry("send:send", "Send a value that a run waits for.", WORK),
     "pause": Entry("pause:pause", "Let runs start no further task for now.", WORK),
     "resume": Entry("pause:resume", "Let paused runs continue.", WORK),
     "cancel": Entry("stop:cancel", "End runs at once, and kill their running tasks.", WORK),

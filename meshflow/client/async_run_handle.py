@@ -84,6 +84,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
     record_end = awaitable(RunHandle.record_end)
     resume = awaitable(RunHandle.resume)
     retry = copies_arguments(awaitable_run(RunHandle.retry))
+    send = copies_arguments(awaitable(RunHandle.send))
     stop = awaitable(RunHandle.stop)
     task_names = awaitable(RunHandle.task_names)
     view = awaitable(RunHandle.view)

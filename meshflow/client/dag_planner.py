@@ -245,7 +245,7 @@ class DagPlanner:
                 end = replace(end, temporary=Temporary(absent=tuple(verdict.absent)))
         elif not is_wanted:
             return replace(end, state=State.SKIPPED)
-        elif is_builtin or self._is_called(number):
+        elif is_builtin or (self._is_called(number) and not task._is_wait):
             if number in self._lacks and self._lacks[number]().absent:
                 self._findings[number] = Prospect.RUN, ""
                 return None

@@ -268,6 +268,12 @@ class PageRun(RunHandle):
         action = "stop" if stop is Stop.STOP else "cancel"
         return not self._page.request(f"/runs/{self.id}/{action}", {})["has_ended"]
 
+    def _send(self, name: str, value: object, force: bool) -> str:
+        from meshflow.models.sent_values import pack_value, unpack_value
+
+        content = {"name": name, "value": unpack_value(pack_value(name, value)), "force": force}
+        return str(self._page.request(f"/runs/{self.id}/send", content)["warning"] or "")
+
     def _pause(self, at: float | None) -> bool:
         return bool(self._page.request(f"/runs/{self.id}/{'resume' if at is None else 'pause'}", {})["accepted"])
 

@@ -42,6 +42,9 @@ _DRAIN_S = 1.0
 _STOP_S = 8.0
 """The time for tasks and their processes to end. The remaining ones are killed."""
 
+_EXIT_S = 5.0
+"""The time that a node gets after the clean-up of its tasks."""
+
 _REMOVE_S = 20.0
 """The maximum time, in seconds, to remove a folder with large results on a slow disk."""
 
@@ -117,6 +120,7 @@ class PrivateMesh:
 
     def __enter__(self) -> "PrivateMesh":
         self._folder = Path(tempfile.mkdtemp(prefix="meshflow-"))
+        self._stop_s = _STOP_S
         removal = run_at_exit(["rm", "-rf", "--", str(self._folder)], _REMOVE_S)
         self._folder_lock = self._removal.enter_context(removal)
         config, plans, libraries = self._arguments
@@ -154,12 +158,13 @@ class PrivateMesh:
         `libraries` further ones. A node that was started in this way before, and has no work yet, is replaced if it
         lacks a queue."""
         given = config.settings
+        self._stop_s = max(_STOP_S, given.node.cleanup_s + _EXIT_S)
         content = {
             "libraries": [*given.libraries, *libraries],
             "workflows": list(given.workflows),
             "node": {
                 name: getattr(given.node, name)
-                for name in ("preload", "templates", "memory", "gpus", "offers", "environments")
+                for name in ("preload", "templates", "memory", "gpus", "offers", "environments", "cleanup_s")
             },
             "mesh": {"name": _NAME},
             "limits": asdict(given.limits),
@@ -220,7 +225,7 @@ class PrivateMesh:
         """End the nodes, and remove all their files."""
         self._kill_prestarted()
         try:
-            for wait_s in (_DRAIN_S, _STOP_S):
+            for wait_s in (_DRAIN_S, self._stop_s):
                 for process in self._nodes.values():
                     process.terminate()  # The first signal drains, the second one ends running tasks.
                 until = time.monotonic() + wait_s

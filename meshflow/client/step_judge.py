@@ -77,6 +77,8 @@ class StepJudge:
         name = self._fold.tasks.names[self._fold.mapped_of(task)]
         if name in self._fold.spec.forced:
             return Prospect.RUN, _ASKED
+        if wait_name := self._fold.tasks.shapes[task].wait_name:
+            return Prospect.RUN, f"it waits until a value for {wait_name!r} is sent"
         if bundle.is_cached(name):
             return Prospect.MAY_RUN, "only the cache of a mesh can have its result"
         return Prospect.RUN, "it does not have cache=True"

@@ -18,6 +18,7 @@ node:
   gpus: null                # number of devices for tasks; null: all that other nodes of the host have left
   offers: []                # named resources of this host, for the option `needs` of tasks: [detector=1]
   environments: ''          # folder in which declared environments are made; empty: ~/.cache/meshflow/environments
+  cleanup_s: 3s             # time for the clean-up code of a task after a cancellation or its timeout
 
 mesh:
   name: default             # nodes on one host find each other by this name

@@ -99,6 +99,8 @@ class NodeSettings(Struct):
     """The named resources of this host."""
     environments: Annotated[str, _Rule(is_path=True)] = ""
     """The folder in which declared environments are made; empty: `meshflow/environments` in the user's cache."""
+    cleanup_s: Seconds = 3.0
+    """The time that a task has for its clean-up code after a cancellation or its timeout, before it is killed."""
 
 
 class MeshSettings(Struct):

@@ -28,8 +28,8 @@ from meshflow.core.worker.backlog import Spool
 from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
-from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls
-from meshflow.protocol.asks import NodeRegistration, OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
+from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls, workflow_of
+from meshflow.protocol.asks import NodeRegistration, OwnerLookup, PauseCheck, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
 from meshflow.protocol.client_messages import (
@@ -86,7 +86,7 @@ from meshflow.protocol.messages import (
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.replicas import Replica
-from meshflow.protocol.requests import CreateRun
+from meshflow.protocol.requests import CreateRun, LoadRun
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 
@@ -272,6 +272,8 @@ class Node:
                     self._callers.add(sender, now)  # from a client that was silent for too long without knowing it
                 self._worker.work(sender, message, now)
                 self._check_owner(sender, now)
+                if self._runs.paused:
+                    return self._refuse_paused(jobs)
             case Demand(granted=granted, received=received):
                 self._runs.dispatcher.demand(sender, granted, received, now)
             case Offer(queues=queues, is_caller=True) if not queues:
@@ -347,6 +349,8 @@ class Node:
                 return self._watch(sender, message, now)
             case Watched():
                 return [*self._clients.forward(message, now)]
+            case AskStatus(number=number, paused_run=paused) if paused is not None:
+                return [self._asks.ask(PauseCheck(sender, number), LoadRun(paused))]
             case AskStatus(number=number, with_demand=True):
                 return [Send(sender, replace(self.status_at(now, number), demand=self._runs.demand))]
             case AskStatus(number=number):
@@ -381,8 +385,23 @@ class Node:
                 if record is not None and record.owner is not None:
                     self._check_owner(record.owner, now)
                 return effects
+            case PauseCheck(to=to, number=number):
+                if isinstance(answers[0], RunRecord):
+                    self._runs.note_pause(answers[0])
+                return [*self._obey_pauses(), Send(to, self.status_at(now, number))]
             case _:
-                return self._runs.answered(purpose, answers, now)
+                effects = self._runs.answered(purpose, answers, now)
+                return self._obey_pauses() + effects if self._runs.has_new_pause else effects
+
+    def _obey_pauses(self) -> list[Effect]:
+        self._runs.has_new_pause = False
+        return self._worker.return_jobs_of(self._runs.paused)
+
+    def _refuse_paused(self, jobs: Sequence[Job]) -> list[Effect]:
+        """Return the jobs of paused runs. Their owner may know of a resume, so the records are read again."""
+        runs = {run: None for job in jobs if (run := workflow_of(job.attempt.run)) in self._runs.paused}
+        lookups = [effect for run in runs for effect in self._runs.run_open(self.id, run)]
+        return self._worker.return_jobs_of(runs) + lookups if runs else []
 
     def refused(self, token: int, reason: str, now: float) -> list[Effect]:
         """The store cannot be reached, and this Ask will not be repeated. This happens only for requests of clients,

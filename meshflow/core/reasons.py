@@ -19,6 +19,7 @@ from meshflow.core.task_waits import UNKNOWN_WAIT, TaskWaits, Wait
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.outcomes import Cause, Outcome
@@ -40,6 +41,7 @@ CODES = {
     "limit_reached": "A task waits for its concurrency or rate, a schedule for its last run, or a node for the store.",
     "watching": "A watch waits for files.",
     "watch_problem": "A watch cannot read its folder, or a file in it.",
+    "waiting_for_value": "A `wait_for` waits until a value is sent.",
     "paused_run": "The run is paused, so no task starts.",
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",
@@ -177,6 +179,7 @@ class Task(Protocol):
     raises: int
     at_most_once: bool
     limit: str
+    wait: ValueWait | None
 
 
 T = TypeVar("T", bound=Task)
@@ -272,8 +275,17 @@ def waits_of(dag: "DagRun", nodes: Sequence[Node]) -> TaskWaits:
     return TaskWaits(usual, owner.owned[dag.run], len(dag.tasks))
 
 
+def awaited_value(task: Task) -> ValueWait | None:
+    """The wait of a task that needs a value now."""
+    return task.wait if task.wait and not task.wait.is_over and task.state is State.QUEUED else None
+
+
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNKNOWN_WAIT) -> Reason:
     """Why a task waits that is ready. The times of BACKOFF and PAUSED are in the store: see `of_task` and `within`."""
+    if task.wait and (own := awaited_value(task)):
+        text = f"waits until a value for {own.name!r} is sent"
+        text += "" if own.until is None else f", or times out at {_format_time(own.until, own.since)}"
+        return Reason("waiting_for_value", subject, text, own.since, own.until, own.command)
     match wait.state:
         case TaskState.LIMITED if task.limit:
             return _of_limit(task, subject)
@@ -548,7 +560,7 @@ def _of_groups(dags: Sequence[tuple[Sequence[Task], TaskWaits]], nodes: Sequence
                 delayed.append(task)
             elif task.state is queued:
                 wait = waits.get(index, task.queue)
-                if (own := (task.queue, task.needs, task.at_most_once, task.limit, wait)) not in keys:
+                if (own := (task.queue, task.needs, task.at_most_once, task.limit, task.wait, wait)) not in keys:
                     keys[own] = _group_of(task, nodes, wait)
                 groups.setdefault(keys[own], ([], wait))[0].append(task)
     found = [of_task(group[0], nodes, _group_subject(group), wait) for group, wait in groups.values()]
@@ -680,9 +692,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if run.paused_at is not None:
         return _paused(run, subject, "is paused", _of_running(run))
     if run.is_foreground:
-        return Reason(
-            "running", subject, "runs in the terminal of `meshflow run`", run.created_at, because=_of_running(run)
-        )
+        return _of_foreground(run, subject)
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
         text = f"starts at {_format_time(run.start_at, now)}"
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
@@ -695,6 +705,13 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if because and not any(each.code in ("running", "starting") for each in because):
         return Reason(because[0].code, subject, "waits", because[0].since, because=because)
     return Reason("running", subject, "is running", run.started_at, because=because)
+
+
+def _of_foreground(run: Run, subject: str) -> Reason:
+    running, waits = _of_running(run), of_tasks([task for task in run.tasks if task.wait and awaited_value(task)], ())
+    code, verb = ("waiting_for_value", "waits") if waits and not running else ("running", "runs")
+    text = f"{verb} in the terminal of `meshflow run`"
+    return Reason(code, subject, text, run.created_at, because=(*running, *waits))
 
 
 def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:

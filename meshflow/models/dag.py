@@ -159,43 +159,11 @@ class Dag:
             found = [fingerprints.of(task) if payloads else Fingerprint("", {}, "") for task in tasks]
         shapes: list[TaskSpec] = []
         for indices, task, fingerprint in zip(rows, tasks, found, strict=True):
-            options, index = task.job_options, indices[0]
+            index = indices[0]
             _check_always(task, names[index])
             task._check_for_mistakes()
             is_result = task.returns_result and (index not in used or names[index] == result)
-            shape = TaskSpec(
-                name="",
-                queue=task.queue,
-                payload=payloads[index] if payloads else "",
-                force_run=bool(task.has_to_run),
-                propagate_skip=bool(task.propagate_skip),
-                retries=options.retries,
-                retry_delay_s=options.retry_delay,
-                backoff=options.backoff,
-                timeout_s=options.timeout,
-                priority=options.priority,
-                at_most_once=bool(options.at_most_once),
-                splits=task.splits,
-                persist=persist or bool(options.persist) or is_result,
-                files=task.declared_inputs,
-                fingerprint=fingerprint.digest,
-                has_files=task.has_files,
-                has_free_name=task.has_free_name,
-                follows=() if task.job_need_functions else task.follows,  # The functions need the elements.
-                skip_failed=task.skips_failed,
-                always=task.runs_always,
-                needs=task.job_needs[:],
-                needs_code=_needs_code(task) if task.job_need_functions else "",
-                row_count=task._count_rows(),
-                resumes=task._job_resumes,
-                is_eager=task._is_eager,
-                is_remover=task._is_remover,
-                limit=task._job_limit,
-                is_builtin=task._job_role == "builtin" and not task._starts_run,
-                has_cache=bool(options.cache),
-                makes_only_files=task._makes_only_files,
-                splits_without_results=task._splits_without_results,
-            )
+            shape = _shape(task, payloads[index] if payloads else "", fingerprint.digest, persist=persist or is_result)
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
         return _explained(DagSpec(*head), found, fingerprints) if payloads else DagSpec(*head)
@@ -295,6 +263,47 @@ def _explained(spec: DagSpec, found: Sequence[Fingerprint], fingerprints: Finger
     if former:  # Then no task may have the whole context.
         ingredients = {CONTEXT: fingerprints.ingredients, **ingredients}
     return replace(spec, ingredients=ingredients, former_fingerprints=former or None)
+
+
+def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> TaskSpec:
+    options = task.job_options
+    return TaskSpec(
+        name="",
+        queue=task.queue,
+        payload=payload,
+        force_run=bool(task.has_to_run),
+        propagate_skip=bool(task.propagate_skip),
+        retries=options.retries,
+        retry_delay_s=options.retry_delay,
+        backoff=options.backoff,
+        timeout_s=options.timeout,
+        priority=options.priority,
+        at_most_once=bool(options.at_most_once),
+        splits=task.splits,
+        persist=persist or bool(options.persist),
+        files=task.declared_inputs,
+        fingerprint=fingerprint,
+        has_files=task.has_files,
+        has_free_name=task.has_free_name,
+        follows=() if task.job_need_functions else task.follows,  # The functions need the elements.
+        skip_failed=task.skips_failed,
+        always=task.runs_always,
+        needs=task.job_needs[:],
+        needs_code=_needs_code(task) if task.job_need_functions else "",
+        row_count=task._count_rows(),
+        resumes=task._job_resumes,
+        is_eager=task._is_eager,
+        is_remover=task._is_remover,
+        limit=task._job_limit,
+        is_builtin=task._job_role == "builtin" and not (task._starts_run or task._is_wait),
+        has_cache=bool(options.cache),
+        makes_only_files=task._makes_only_files,
+        splits_without_results=task._splits_without_results,
+        is_wired=task.returns_result,
+        wait_name=task._wait_name,
+        wait_s=task._wait_s,
+        wait_type=task._wait_type,
+    )
 
 
 def _check_always(task: BaseTask, name: str) -> None:

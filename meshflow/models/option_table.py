@@ -5,10 +5,10 @@ other tasks lack as the attribute `_name`, if it is given.
 """
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from enum import Flag, auto
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from meshflow.config.amounts import count, is_count, is_length, is_number, memory_bytes, named_amounts, read
 from meshflow.config.durations import positive_seconds, seconds, seconds_of, time_limit
@@ -18,6 +18,9 @@ from meshflow.system.node_paths import text_for_nodes
 
 HERE, NODE = "here", "node"
 """The environments that are no paths."""
+
+RetryOn: TypeAlias = type[BaseException] | Collection[type[BaseException]] | Callable[[Any], object] | None
+"""The option `retry_on`."""
 
 
 class For(Flag):
@@ -82,6 +85,12 @@ def _rate(value: object) -> tuple[int, float]:
     return int(starts), period_s
 
 
+def _retry_filter(value: object) -> object:
+    from meshflow.models.retry_filter import read_filter  # Few tasks need it.
+
+    return read_filter(value)
+
+
 def _patterns(value: object) -> tuple[str, ...]:
     listed = value if isinstance(value, list | tuple) else [value]
     return tuple(map(_text, listed))
@@ -113,6 +122,7 @@ OPTIONS = {
     "retries": Option(count, 0, _ALL),
     "retry_delay": Option(seconds, 0.0, _ALL),
     "backoff": Option(_factor, 1.0, _ALL),
+    "retry_on": Option(_retry_filter, None, _ALL),
     "timeout": Option(time_limit, None, _ALL, former=("timeout_s", "time_limit")),
     "priority": Option(_rank, 0, _ALL),
     "at_most_once": Option(_flag, False, _ALL),

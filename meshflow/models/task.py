@@ -18,7 +18,7 @@ from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions, environment_name, needs_text, split_needs
 from meshflow.models.job_options import JobOption, JobOptions, Tracing, validate_options
-from meshflow.models.option_table import For, named_options, read_options
+from meshflow.models.option_table import For, RetryOn, named_options, read_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
@@ -72,11 +72,13 @@ _NOT_FINGERPRINTED = frozenset(
     "_job_environment",
     "_job_resumes",
     "_job_limit",
+    "_retry_on",
     "_trace",
     "_is_eager",
     "_splits_without_results",
     "_foretells",
     "_defaults",
+    "_wait_s",
 }
 
 
@@ -131,6 +133,7 @@ class BaseTask:
     _job_options = JobOptions()
     _job_resumes = 0
     _job_limit = ""
+    _retry_on: RetryOn = None
     _job_needs = ""
     _job_environment = ""
     _job_env: Mapping[str, str] = {}
@@ -146,6 +149,9 @@ class BaseTask:
     _defaults = b""
     """The pickled defaults of its workflow function, for the tasks that it calls."""
     _is_wait = False
+    _wait_name = _wait_type = ""
+    _wait_s: float | None = None
+    """As in `TaskSpec`."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False
@@ -173,12 +179,12 @@ class BaseTask:
         resumes: int = 0,
         concurrency: int | None = None,
         rate: str | None = None,
+        retry_on: RetryOn = None,
         **resources: Unpack[NeedOptions],
     ) -> None:
-        """Describe the task. All options except the name have a default.
+        """Describe the task. Its name is unique within the dag, and all other options have a default.
 
         Args:
-            name: unique within the dag.
             queue: only nodes that serve this queue run the task.
             callback_init: `(data, store, signal, context)`, called before `run`. Its exceptions are the task's.
             callback_finally: `(status, data, store, signal, context)`, called once after `run`, if its process lives.
@@ -187,6 +193,7 @@ class BaseTask:
             retries: how often a failed or lost attempt is repeated, in addition to the first one.
             retry_delay: the time before the first repetition: seconds, a timedelta, or a text such as "30s".
             backoff: each further delay is longer by this factor; at least 1.
+            retry_on: the exceptions that are retried: classes, or a function of the exception; None: all.
             timeout: the time after which an attempt is ended and fails; None: no limit.
             priority: tasks with a larger number start first; for equal numbers, runs share the slots.
             at_most_once: never start a second attempt: if the node is lost, the task fails.
@@ -204,8 +211,8 @@ class BaseTask:
         """
         if not isinstance(name, str) or not name:  # Only what is given is read: there may be 100,000 tasks.
             raise UsageError(f"task {name!r}: name is {name!r:.80}, but must be a text that is not empty")
-        if queue != "task" or callback_init is not None or callback_finally is not None:
-            self._set_callbacks(name, queue=queue, callback_init=callback_init, callback_finally=callback_finally)
+        if queue != "task" or callback_init is not None or callback_finally is not None or retry_on is not None:
+            self._set_callbacks(name, queue, callback_init, callback_finally, retry_on)
         needs = named_options(For.TASKS, {"timeout": timeout, **resources}) if resources else {}
         timeout = needs.pop("timeout", timeout)
         if force_run or skip_failed or not propagate_skip:
@@ -219,10 +226,10 @@ class BaseTask:
             self._set_job_needs(name, needs)
         if always:
             self.run_always()
-        self._name = name
-        self._queue = queue
+        self._name, self._queue = name, queue
 
-    def _set_callbacks(self, name: str, **given: object) -> None:
+    def _set_callbacks(self, name: str, queue: str, init: object, final: object, retry_on: object) -> None:
+        given = {"queue": queue, "callback_init": init, "callback_finally": final, "retry_on": retry_on}
         for option, value in read_options(f"task {name!r}", given).items():
             if value is not None and option != "queue":
                 setattr(self, f"_{option}", value)
@@ -442,6 +449,9 @@ class BaseTask:
     def _is_traced(self, forced: Collection[str]) -> bool:
         """Whether its programs run under `strace`, in a dag with this `DagSpec.forced`."""
         return TRACE in forced if self._trace is None else self._trace.value
+
+    def _receive_wait(self, forced: Sequence[str]) -> None:
+        """For `wait_for`: take the value from `forced` of the job."""
 
     def _check_for_mistakes(self) -> None:
         """Refuse what cannot work, and log what is probably not meant. It is called when the task is packed."""

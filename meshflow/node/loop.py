@@ -371,7 +371,7 @@ class NodeLoop:
                 case Resize(slots=slots):
                     self._supervisor.resize(slots)
                 case Recall(attempts=attempts):
-                    self._recall(attempts)
+                    self._recall(attempts, halts=effect.halts)
                 case Kill():
                     self._kill(effect)
                 case NotifyStopping(attempt=attempt):
@@ -463,7 +463,9 @@ class NodeLoop:
         self._perform(self.node.differs(job, fit))
         self._wake()
 
-    def _recall(self, attempts: Sequence[Attempt]) -> None:
+    def _recall(self, attempts: Sequence[Attempt], *, halts: bool) -> None:
+        if halts:
+            self._supervisor.halt(attempts)
         returned = [attempt for attempt in attempts if attempt in self._fetching]
         for attempt in returned:
             del self._fetching[attempt]

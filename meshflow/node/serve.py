@@ -229,7 +229,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     resources = share.capacity.text(options.slots, loop.time())
     member = _member(options, transport, resources)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
-    worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
+    worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
@@ -268,7 +268,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         shell.on_open_runs = None
         await asyncio.gather(redis.stop(), side_processes.close(), monitoring.finish_reading(_NOTIFY_GRACE_S))
         folder.unregister(me)
-        await shell.close(_CLOSE_GRACE_S)
+        await shell.close(max(_CLOSE_GRACE_S, options.supervisor.kill_grace_s))
         shelf.close()
         spool.close()
         monitoring.close(_NOTIFY_GRACE_S)

@@ -301,6 +301,15 @@ def failure_outcome(result: object, error: BaseException) -> Outcome:
     return Outcome(Cause.VALUE_UNAVAILABLE, _summary(error))  # The returned value cannot be unpickled here.
 
 
+def is_retryable(retry_on: Any, error: BaseException) -> bool:
+    """Whether the option `retry_on` allows a retry after this error."""
+    if retry_on is None:
+        return True
+    from meshflow.models.retry_filter import allows_retry  # Few programs need it.
+
+    return allows_retry(retry_on, error)
+
+
 class Callee:
     """One function inside a task process, and its calls. All exceptions of a call are sent to the caller, except
     `Terminated`."""
@@ -419,6 +428,8 @@ def flat_results(
     def call(data: Data, dump: Callable[[object, object, bool], Result]) -> Result:
         result, failure_count = _call(function, data, dump), 0
         while type(result) is list and repeats and failure_count < repeats.count:
+            if repeats.retry_on is not None and not is_retryable(repeats.retry_on, next(load_results([result]))[1]):
+                break
             failure_count += 1
             time.sleep(repeats.delay_s(failure_count))
             result = _call(function, data, dump)

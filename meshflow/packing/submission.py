@@ -103,6 +103,11 @@ class Submission:
         """Whether one of its tasks needs more than a slot, or may."""
         return any(dag.spec.has_needs for dag in self.dags.values())
 
+    @property
+    def has_waits(self) -> bool:
+        """Whether a workflow function has called `wait_for`."""
+        return any(shape.wait_name for dag in self.dags.values() for shape in dag.spec.kinds)
+
 
 class CodeSource(NamedTuple):
     """Where the code of tasks comes from."""

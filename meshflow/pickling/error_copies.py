@@ -5,7 +5,7 @@ from contextlib import suppress
 from types import MemberDescriptorType
 from typing import Any, TypeVar
 
-from meshflow.errors import MeshflowError, TaskFailed
+from meshflow.errors import MeshflowError, NoValueSent, TaskFailed
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import pickler
 from meshflow.pickling.arrays import DeferredCall
@@ -94,6 +94,8 @@ def with_type_of(failure: E, error: BaseException | None) -> E:
 
 def _lends_class(error: BaseException) -> bool:
     """Other errors steer a program, or would be taken for those of the client itself."""
+    if isinstance(error, NoValueSent):  # Only tasks raise it.
+        return True
     return isinstance(error, Exception) and not isinstance(error, MeshflowError | StopIteration | StopAsyncIteration)
 
 

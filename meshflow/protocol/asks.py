@@ -21,6 +21,20 @@ class RunLookup(Purpose):
     run: RunId
 
 
+class PauseCheck(Purpose):
+    """Reads a run that a client has paused. The client then gets the status under its number."""
+
+    to: NodeId
+    number: int
+
+
+class InboxRead(Purpose):
+    """Reads the sent values, for the owner of this dag run in this epoch."""
+
+    run: RunId
+    epoch: int
+
+
 class RunLoad(Purpose):
     """Reads the data with which a node can manage a run."""
 

@@ -64,6 +64,8 @@ class AskStatus(Struct, tag=23):
 
     number: int
     with_demand: bool = False
+    paused_run: RunId | None = None
+    """Before you answer, read the record of this workflow run, and obey its pause."""
 
 
 class AskVitals(Struct, tag=54):

@@ -55,6 +55,8 @@ class Recall(Struct):
     """Take back those attempts that have not started. The shell passes them to `Node.reported`."""
 
     attempts: tuple[Attempt, ...]
+    halts: bool = False
+    """Whether running packs and chains also return their remaining tasks."""
 
 
 class Kill(Struct):

@@ -100,6 +100,14 @@ class TaskSpec(NamedTuple):
     splits_without_results: bool = False
     """For a mapped task: whether it is split even if no instance that it follows has a result. A concatenation or a
     left join needs these rows, to go on with the rows of its other side."""
+    wait_name: str = ""
+    """For `wait_for`: the name of the value, until whose arrival the owner holds the task back; empty: no wait."""
+    wait_s: float | None = None
+    """The timeout of that wait."""
+    wait_type: str = ""
+    """The name of the type that the value must have; empty: any."""
+    is_wired: bool = False
+    """Whether a call has created it, as in a workflow function, so that each argument from a task is an edge."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

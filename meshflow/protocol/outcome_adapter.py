@@ -42,6 +42,7 @@ _NOTE_STARTS = {
         "note: a repeated task gave start_dag other data than its earlier "
         "attempt, so the sub-dags of both attempts ran: "
     ),
+    Topic.EXCLUDED: "note: tasks have run although an Action has excluded them: ",
     Topic.REPEATED: "note: a value has reached a command once for each row of its group, from ",
     Topic.OVERRIDDEN: "note: values of rows were used in place of arguments of the workflow: ",
     Topic.TWICE: "note: sheets have the same row twice: ",

@@ -115,6 +115,8 @@ class ErrorInfo(Struct, tag=160):
     """For `ErrorKind.HOST`: the line that says what was refused; empty: the summary says so."""
     folder: str = ""
     """Where the relative paths of the task have started, if that may explain the error."""
+    is_permanent: bool = False
+    """Whether the option `retry_on` excludes the exception from retries."""
 
 
 class Topic(Enum):
@@ -140,6 +142,7 @@ class Topic(Enum):
     EDITED = "edited"
     OLD_VERSIONS = "old_versions"
     OWN_COPY = "own_copy"
+    EXCLUDED = "excluded"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"
@@ -198,6 +201,15 @@ class Outcome(Struct):
     def error_line(self) -> str:
         """The one line that shows a person best what has gone wrong."""
         return (self.error.line if self.error and self.error.line else self.summary)[:MAX_LINE_CHARS]
+
+    @property
+    def is_permanent(self) -> bool:
+        """Whether the option `retry_on` allows no retry."""
+        return self.error is not None and self.error.is_permanent
+
+    def as_permanent(self) -> "Outcome":
+        """The outcome of an exception that the option `retry_on` excludes."""
+        return replace(self, error=replace(self.error or ErrorInfo(), is_permanent=True))
 
     def with_summary(self, summary: str) -> "Outcome":
         """The same outcome in other words."""

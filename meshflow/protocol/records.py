@@ -9,6 +9,7 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 from enum import Enum
 
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.outcomes import Note, OutcomeFacts
 from meshflow.protocol.structs import Struct, field, untag
 
@@ -373,12 +374,16 @@ class RunEnded(Struct, tag=66):
 
 
 class Noted(Struct, tag=67):
-    """A warning for the user without any effect on the run, for example about an unknown name in `limit`."""
+    """A message for the user, for example about an unknown name in `limit`. Only `wait` affects the run."""
 
     text: str
     task: int | None = None
     note: Note | None = None
     """The same as data, if the warning has a topic (`outcome_adapter.read_note`)."""
+    wait: ValueWait | None = None
+    """The task has begun or ended its wait for a value."""
+    sent: SentValue | None = None
+    """Only in the inbox of a run."""
 
 
 SingleEntry = (
@@ -412,3 +417,8 @@ class Batch(Struct, tag=68):
 
     def __post_init__(self) -> None:
         untag(self, "entries")
+
+    @property
+    def sent_value(self) -> SentValue | None:
+        """The value in a batch of an inbox."""
+        return next((entry.sent for entry in self.entries if isinstance(entry, Noted)), None)

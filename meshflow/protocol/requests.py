@@ -105,6 +105,10 @@ class PauseRun(Struct, tag=118):
     at: float | None
 
 
+PAUSED_BLOB = "paused"
+"""The blob of a workflow run with the `repr` of the last `paused_at` that the node of its owner has obeyed."""
+
+
 class Append(Struct, tag=95):
     """Write a batch at `(run, seq)` if there is none yet. Answer: bool, True if the batch there is this one (according
     to its token), False if it is another one."""

@@ -24,6 +24,7 @@ class TaskState(IntEnum):
     CHAINED = 8
     RUNNING = 9
     ENDED = 10
+    AWAITING = 11
 
 
 class Mismatch(IntEnum):

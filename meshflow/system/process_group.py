@@ -42,6 +42,9 @@ GRACE_S = 2.0
 """Seconds between SIGTERM and SIGKILL: enough to close files, short enough for a user who waits for a stop. The node
 gives the task itself more time, because it must remove folders after its command has ended."""
 
+task_grace_s = 0.0
+"""The time that the node gives the task (`node.cleanup_s`). A command gets one second less, and at least `GRACE_S`."""
+
 _LINGER_S = 5.0
 """A warning tells if processes in the background keep the output open for so long after the shell has exited."""
 
@@ -113,12 +116,12 @@ def running(
         cwd: The working directory; None: that of this process.
         env: The complete environment; None: that of this process.
         identity: The user and groups that run the command.
-        grace_s: The time between SIGTERM and SIGKILL if the block is left early; None: `GRACE_S`.
+        grace_s: The time between SIGTERM and SIGKILL if the block is left early; None: see `task_grace_s`.
 
     Raises:
         OSError, ValueError: the command could not be started; the reasons are those of `subprocess.Popen`.
     """
-    group = ProcessGroup(GRACE_S if grace_s is None else grace_s)
+    group = ProcessGroup(max(GRACE_S, task_grace_s - 1.0) if grace_s is None else grace_s)
     try:
         group._start(command, stdin, stdout, stderr, None if cwd is None else os.fspath(cwd), env, identity)
     except BaseException:

@@ -73,7 +73,7 @@ class CallsTask(BaseTask):
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
         delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s)
-        repeats = Repeats(self.retries, delay_s, self.backoff) if self._repeats_errors else None
+        repeats = Repeats(self.retries, delay_s, self.backoff, self._retry_on) if self._repeats_errors else None
         results, note = flat_results(self._function, self._calls, repeats)
         if note:
             task_notes.add(note)

@@ -7,7 +7,7 @@ from meshflow.config.durations import Duration
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_needs import NeedOptions
-from meshflow.models.option_table import For, names_for
+from meshflow.models.option_table import For, RetryOn, names_for
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import FinallyCallback, InitCallback
 from meshflow.models.task_context import TaskContext
@@ -33,6 +33,7 @@ class TaskOptions(NeedOptions, total=False):
     retries: int
     retry_delay: Duration
     backoff: float
+    retry_on: RetryOn
     timeout: Duration | None
     priority: int
     at_most_once: bool

@@ -387,6 +387,8 @@ class RunView:
 
     def _end_dag(self, dag: DagView, entry: RunEnded, at: float) -> list[JobEvent]:
         dag.outcome = sanitize(read_outcome(entry))
+        if dag.outcome.notes:
+            dag.notes = merged(dag.notes, dag.outcome.notes)
         dag.state, dag.ended_at = entry.state, at
         event = _of_dag(_END_EVENTS[entry.state], dag, at, self.run)
         return [_with_outcome(replace(event, duration=_elapsed(dag.started_at, at)), dag.outcome)]
@@ -451,7 +453,8 @@ def _stops_dag(dag: DagView, task: int) -> bool:
     if state is not State.FAILED:
         return state is State.ABORTED
     is_instance = dag.place(task)[1] is not None
-    return not (dag.keep_going or (is_instance and dag.spec_of(task).skip_failed))
+    is_called = dag.tasks[task].caller is not None  # Its caller may catch the error.
+    return not (dag.keep_going or is_called or (is_instance and dag.spec_of(task).skip_failed))
 
 
 def _of_dag(event: type[JobEvent], dag: DagView, at: float, workflow_run: RunId) -> JobEvent:

@@ -22,8 +22,10 @@ from starlette.routing import Route
 
 from meshflow.client.documents import Document, document
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.models.sent_values import TypedText
 from meshflow.protocol.requests import GetField
 from meshflow.session.runs.logs import stored_lines
+from meshflow.session.runs.sending import send_value
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
 from meshflow.web import output, queries
@@ -250,6 +252,17 @@ async def _retry(api: Api, request: Request) -> Response:
     return await api.in_worker("retry", run=await _run_id(api, request), **details)
 
 
+async def _send(api: Api, request: Request) -> Response:
+    content = await _body(request)
+    name, text = content.get("name"), content.get("text", "")
+    if not isinstance(name, str) or not isinstance(text, str) or ("value" in content) == ("text" in content):
+        raise UsageError("the request needs a 'name', and either a 'value' or a 'text'")
+    run = await run_in_threadpool(api.client.run, request.path_params["run"])
+    value, force = content.get("value", TypedText(text)), content.get("force") is True
+    sent = await run_in_threadpool(send_value, run, name, value, force=force)
+    return json_response(document("delivery", run.id, name=name, value=sent.value, warning=sent.warning or None))
+
+
 def _arguments(content: Mapping[str, object]) -> dict[str, object]:
     arguments = content.get("arguments", {})
     if not isinstance(arguments, dict) or not all(_is_name(name) and "=" not in name for name in arguments):
@@ -339,6 +352,9 @@ ENDPOINTS = (
              {"task": "the name of a task", **_OF_ROWS}),
     Endpoint("POST", "/runs/{run}/retry", _retry, "Run again what did not complete.",
              body={"dry_run": "only tell what would run again", "arguments": "changed arguments"}),
+    Endpoint("POST", "/runs/{run}/send", _send, "Send a value to a wait_for of the run.",
+             body={"name": "the name in wait_for", "value": "any JSON value", "force": "as --force",
+                   "text": "in place of value: a text that is read as by `meshflow send`"}),
     Endpoint("POST", "/runs/{run}/stop", _end_run("stop"), "Start nothing new, and let running tasks end."),
     Endpoint("POST", "/runs/{run}/cancel", _end_run("cancel"), "End a run at once."),
     Endpoint("POST", "/runs/{run}/pause", _pause_run("pause"), "Start no further task until the run is resumed."),

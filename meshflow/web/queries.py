@@ -32,7 +32,7 @@ from meshflow.client.documents import (
 )
 from meshflow.client.pools import pools_of
 from meshflow.client.run_search import RunSearch, all_runs
-from meshflow.core.reasons import failures
+from meshflow.core.reasons import awaited_value, failures
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
@@ -263,6 +263,8 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content["explanation"] = reason_document(with_notes(view, explain_run(cached.run, reports, view=view), reports))
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
         content["work"] = _work(view)
+        waits = (awaited_value(task) for dag in view.dags.values() for task in dag.tasks if task.wait)
+        content["waits_for"] = [*{wait.name: None for wait in waits if wait}]
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()

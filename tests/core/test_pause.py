@@ -3,7 +3,9 @@
 import pytest
 
 from meshflow.ids import NodeId
-from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.client_messages import AskStatus
+from meshflow.protocol.effects import Recall
+from meshflow.protocol.messages import Reports, Returned, RunOpen, Work
 from meshflow.protocol.records import State, Stop
 from meshflow.protocol.requests import AskStop, LoadRun, PauseRun
 from tests.core.builders import ANN, WF, finished, member
@@ -76,3 +78,23 @@ def test_a_paused_run_can_be_stopped() -> None:
     told(noding, AskStop(WF, Stop.STOP, "enough"))
     noding.settle(1.0)
     assert noding.store.perform([LoadRun(WF)])[0].state is State.STOPPED
+
+
+def test_a_node_confirms_a_pause_after_it_has_halted_the_jobs_of_the_run() -> None:
+    noding = begun()
+    noding.store.perform([PauseRun(WF, 1.0)])
+    (ask,) = noding.node.handle(CLIENT, AskStatus(7, paused_run=WF), 0.0)
+    recall, answer = noding.node.answered(ask.token, noding.store.perform(ask.requests), 0.0)
+    assert recall == Recall(noding.starts[0].job.attempts, halts=True)
+    assert (answer.to, answer.message.number) == (CLIENT, 7)
+
+
+def test_a_job_that_another_owner_has_sent_before_the_pause_is_returned() -> None:
+    start = begun().starts[0]
+    noding = Noding(member(ANN), queues=("task",))
+    noding.submit()
+    told(noding, PauseRun(WF, 1.0))
+    noding.handle(ANN, Work((start.job,), start.codes, 0))
+    noding.settle(0.1)
+    reports = [each for sent in noding.pop_sent(ANN) if isinstance(sent, Reports) for each in sent.reports]
+    assert (noding.starts, reports) == ([], [*map(Returned, start.job.attempts)])

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.client.client import Client
 from meshflow.machines.pools import PoolCloser, put_pool
 from meshflow.protocol.pools import Failure, JobTemplate, Pace, Phase, Pool, PoolJob
 from meshflow.protocol.records import State
@@ -324,6 +325,20 @@ def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page
     press(page, "Cancel")
     press(page, "Cancel the run")
     expect(page.locator("#state")).to_have_text("cancelled")
+
+
+def test_a_form_and_the_http_client_send_values(page: Page, mesh: RealMesh, address: str) -> None:
+    code = f"import meshflow as m\n@m.workflow\ndef ask():\n    return m.wait_for({EVIL!r}, type=bool), m.wait_for('n')"
+    run = mesh.submit(mesh.write("ask.py", code))
+    page.goto(f"#/runs/{run.id}")
+    expect(panel(page, "Why")).to_contain_text(f"meshflow send {run.id} n VALUE")
+    field = page.get_by_label(f"Value for {EVIL}")
+    field.fill("No")
+    field.press("Enter")
+    expect(field).to_have_count(0)
+    with Client(address) as client:
+        client.run(run.id).send("n", {"text": "no"})
+    assert run.result(timeout=60) == (False, {"text": "no"})
 
 
 def test_filters_are_kept_in_url_and_keyboard_shortcuts_work(page: Page, scanned: RunHandle, wide: RunHandle) -> None:

@@ -165,6 +165,8 @@ def _start_node(
     client = opened.enter_context(private_client(mesh, config, timeout_s))
     if mesh.not_kept:
         hint(f"note: this run is temporary, and neither the run nor its cache is kept: {mesh.not_kept}")
+    if (is_temporary or mesh.not_kept) and submission.has_waits:
+        raise click.UsageError("the workflow has a wait_for, but `meshflow send` cannot reach a temporary run")
     return client, submission, not is_temporary and not mesh.not_kept
 
 

@@ -47,11 +47,13 @@ _WEIGHT = 0.3
 
 
 class Repeats(Struct):
-    """The options `retries`, `retry_delay` and `backoff`."""
+    """The options `retries`, `retry_delay`, `backoff` and `retry_on`."""
 
     count: int
     first_delay_s: float = 0.0
     backoff: float = 1.0
+    retry_on: Any = None
+    """A `RetryFilter`, which only the code outside the core applies."""
 
     def delay_s(self, failure_count: int) -> float:
         """The wait after this number of failures, which is at least one."""

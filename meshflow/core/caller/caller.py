@@ -194,7 +194,7 @@ class Caller:
         call.history = self.faults.failed(function.name, call.history, failure, candidates, now, more_wait=more_wait)
         if call.history[-1].is_excused:
             retry_at = now
-        elif repeats is not None and call.failure_count < repeats.count:
+        elif repeats is not None and call.failure_count < repeats.count and not outcome.is_permanent:
             call.failure_count += 1
             retry_at = now + repeats.delay_s(call.failure_count)
         else:

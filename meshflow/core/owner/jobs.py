@@ -16,8 +16,10 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
 from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import ONLY, Names
+from meshflow.protocol.inbox import WAIT_WORD
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
+from meshflow.protocol.structs import msgspec
 from meshflow.protocol.task_calls import FIRST_ATTEMPT
 
 
@@ -122,6 +124,8 @@ class JobFactory:
             own += (LAST,)
         if task in run.calls.callers:
             own += (f"{FIRST_ATTEMPT}{run.calls.callers[task].first_attempt}",)
+        if spec.wait_name:
+            own += (WAIT_WORD + msgspec.json.encode(run.value_waits[task]).decode(),)
         return {
             "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             "name": run.tasks.names[task],

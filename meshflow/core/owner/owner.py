@@ -28,7 +28,7 @@ from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import earlier_of
 from meshflow.core.owner.relay import Relay
 from meshflow.core.owner.stop_notices import DAG_STOPPED
-from meshflow.core.owner.task_states import HELD, QUEUED
+from meshflow.core.owner.task_states import AWAITING, HELD, QUEUED
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import size_for
@@ -39,6 +39,7 @@ from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import (
     DagCreation,
     DagLookup,
+    InboxRead,
     LogAppend,
     PendingAsks,
     Purpose,
@@ -59,13 +60,19 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Forfeited, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
-from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
+from meshflow.protocol.requests import PAUSED_BLOB, CreateRun, LoadRun, PutBlob, Refused, UpdateRun
 from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
 from meshflow.protocol.waits import Waits, pack_states
 
 _FEW = 8
 """A node that manages fewer workflow runs accepts a submitted one even if hashing assigns it to another node."""
+
+_POLLED_INBOXES = 32
+"""The number of dag runs that read their inbox at each scan, in turn, because the hint of a sender may be lost."""
+
+_REPORTED = tuple(state for state in HELD if state != AWAITING)
+"""The holds that clients cannot see in the log."""
 
 
 class Owner:
@@ -109,8 +116,12 @@ class Owner:
         self._repeat_lookup: dict[RunId, NodeId] = {}
         self._behind: dict[RunId, None] = {}
         """Backpressure: no jobs are sent until the store has written more entries of these dag runs."""
-        self._paused: dict[RunId, None] = {}
+        self.paused: dict[RunId, float] = {}
         """All paused workflow runs of the mesh, because this node may claim one of their dag runs at any time."""
+        self.has_new_pause = False
+        """Whether `paused` has grown since the worker has last returned the jobs of these runs."""
+        self._polled: dict[RunId, None] = {}
+        """The dag runs that have had a `wait_for`, in the order in which they read their inboxes next."""
         self._agenda = Agenda()
         self._scan_at = started_at
         self._wall = wall
@@ -146,7 +157,7 @@ class Owner:
         passed_over, found = self.dispatcher.passed_over(), []
         for run, dag in self._dags.items():
             codes = dag.scheduler.states.codes
-            if run in passed_over or any(map(codes.__contains__, HELD)):
+            if run in passed_over or any(map(codes.__contains__, _REPORTED)):
                 found.append(Waits(run, pack_states(codes), tuple(passed_over.get(run, ()))))
         return tuple(found)
 
@@ -213,6 +224,8 @@ class Owner:
         if (workflow := self._workflows.get(run)) is not None and workflow.submitter == sender:
             workflow.submitter = None  # It only says that the run exists.
             return []
+        if run in self._polled:
+            self._poll_inbox(run)
         self._hinted_by[run] = sender
         if self._asks.is_pending(RunLookup(run)):
             self._repeat_lookup[run] = sender  # the data that is being read may be older than the hint
@@ -352,6 +365,11 @@ class Owner:
                 return self._on_scan(answers[0], now)
             case RunLookup(run=run):
                 return self._on_lookup(run, answers[0], now)
+            case InboxRead(run=run, epoch=epoch) if (owner := self._dags.get(run)) and owner.log.epoch == epoch:
+                assert owner.scheduler.value_waits is not None, run
+                owner.scheduler.value_waits.note_read(answers[0] if isinstance(answers[0], tuple) else ())
+                self._agenda.touch(run)
+                return []
             case RunLoad(run=run):
                 return self._claims.loaded(run, answers, self._wall.at(now))
             case RunClaim(run=run):
@@ -388,9 +406,11 @@ class Owner:
         for record in records if isinstance(records, tuple) else ():
             if isinstance(record, RunRecord):
                 open_runs[record.run] = None
-                self._note_pause(record)
+                self.note_pause(record)
                 effects += self._consider(record, None, now)
-        self._paused = {run: None for run in self._paused if run in open_runs or not isinstance(records, tuple)}
+        self.paused = {run: at for run, at in self.paused.items() if run in open_runs or not isinstance(records, tuple)}
+        for run in [*self._polled][:_POLLED_INBOXES]:
+            self._poll_inbox(run)
         missing = [run for run in self.runs if run not in open_runs]
         for workflow in self._workflows.values():
             missing += [dag_run_id(workflow.run, name) for name in workflow.missing_dags(open_runs)]
@@ -401,7 +421,7 @@ class Owner:
         effects = [] if repeated_by is None else self.run_open(repeated_by, run)
         if isinstance(record, RunRecord) and not record.state.is_final:
             others = [member.id for member in self._members if member.id != self.me]
-            if self._note_pause(record) and hinted_by not in (None, self.me, *others):  # A client has told only us.
+            if self.note_pause(record) and hinted_by not in (None, self.me, *others):  # A client has told only us.
                 effects += [Send(other, RunOpen(run)) for other in others]
             return effects + self._consider(record, hinted_by, now)
         owner = self._owner_of(run)
@@ -414,20 +434,33 @@ class Owner:
             workflow.dag_ended(record.name, record.state, read_outcome(record), record.total, record.done)
         return effects
 
-    def _note_pause(self, record: RunRecord) -> bool:
+    def note_pause(self, record: RunRecord) -> bool:
         """Pause the dag runs of a workflow run, or let them continue. Returns whether this is news."""
         is_paused = record.paused_at is not None
-        if is_paused == (record.run in self._paused):
+        if record.paused_at == self.paused.get(record.run):
             return False
-        if is_paused:
-            self._paused[record.run] = None
+        if record.paused_at is not None:
+            self.paused[record.run], self.has_new_pause = record.paused_at, True
+            self._confirm_pause(record.run)
         else:
-            del self._paused[record.run]
+            del self.paused[record.run]
         for run, dag in self._dags.items():
             if dag.parent == record.run:
                 self._agenda.touch(run)
                 dag.pause(is_paused)
         return True
+
+    def _confirm_pause(self, run: RunId) -> None:
+        """For a client that cannot reach this node. The next flush writes this, after the worker has obeyed."""
+        if run in self._workflows:
+            self._workflows[run].log.add(requests=[PutBlob(run, PAUSED_BLOB, repr(self.paused[run]).encode())])
+            self._agenda.touch(run)
+
+    def _poll_inbox(self, run: RunId) -> None:
+        self._polled[run] = self._polled.pop(run)
+        if waits := self._dags[run].scheduler.value_waits:
+            waits.wants_read = True
+            self._agenda.touch(run)
 
     def _owner_of(self, run: RunId) -> DagOwner | WorkflowOwner | None:
         return self._dags.get(run) or self._workflows.get(run)
@@ -440,7 +473,11 @@ class Owner:
             # Another node has taken it over while there was nothing to append. If it is dead, this node may be next.
             return [*self._lose(record.run, owner.log.epoch), *self._consider(record, hinted_by, now)]
         if owner is None:
-            if hinted_by is None or record.stop is Stop.NONE or not self._claims.is_owned_elsewhere(record.owner):
+            # A client mentions a dag run when it has sent a value.
+            is_for_owner = hinted_by is not None and (
+                record.stop is not Stop.NONE or (record.parent is not None and hinted_by not in self.names)
+            )
+            if not is_for_owner or not self._claims.is_owned_elsewhere(record.owner):
                 return self._claims.consider(record, hinted_by, now, self._wall.offset_s)
             assert record.owner is not None
             return [Send(record.owner, RunOpen(record.run))]
@@ -479,6 +516,8 @@ class Owner:
         for entry in load.entries:
             fold.apply(entry)
         owner = self._workflows[load.run] = WorkflowOwner(load.record, fold, log, self._asks)
+        if load.run in self.paused:
+            self._confirm_pause(load.run)
         members = [member.id for member in self._members]
         return [event, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed, is_written)]
 
@@ -493,7 +532,7 @@ class Owner:
             record, definition, fold, log, self.dispatcher, self._settings, self.names, load.earlier, self.blames
         )
         self.dispatcher.shares.add(load.run, record.workflow)
-        if dag.parent in self._paused:
+        if dag.parent in self.paused:
             dag.pause(True)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay
@@ -567,6 +606,7 @@ class Owner:
             self.dispatcher.shares.remove(run)
         self._relays.pop(run, None)
         self._closed.pop(run, None)
+        self._polled.pop(run, None)
         self._workflows.pop(run, None)
         self._behind.pop(run, None)
         self._agenda.drop(run)
@@ -594,6 +634,11 @@ class Owner:
             dag = self._dags.get(run)
             if dag is not None:
                 effects += dag.wake(now)
+                if waits := dag.scheduler.value_waits:
+                    self._polled[run] = None
+                    dag.scheduler.release_awaiting(now, self._wall.offset_s)
+                    if request := waits.request(now):
+                        effects.append(self._asks.ask(InboxRead(run, dag.log.epoch), request))
                 self.dispatcher.shares.invalidate(run)
                 if dag.log.backlog_count > self._settings.max_backlog:
                     self._behind[run] = None

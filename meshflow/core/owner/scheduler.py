@@ -15,7 +15,7 @@ Invariants:
 import math
 from collections import deque
 from collections.abc import Container, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.owner.active_attempts import ActiveAttempts
@@ -23,6 +23,7 @@ from meshflow.core.owner.limits import Limits
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.task_queueing import TaskQueueing
 from meshflow.core.owner.task_states import (
+    AWAITING,
     BACKOFF,
     CHAINED,
     ENDED,
@@ -54,6 +55,9 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.waits import TaskState
 
+if TYPE_CHECKING:
+    from meshflow.core.owner.value_waits import ValueWaits
+
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
 
@@ -74,6 +78,8 @@ class DagScheduler:
         self.limits = Limits(fold) if fold.spec.limits or fold.calls.callers else None
         self.suspensions: dict[TaskState, None] = {}
         """The holds that apply to all tasks now: TAKEOVER and PAUSED."""
+        self.value_waits: ValueWaits | None = None
+        """None until the first task of `wait_for` is ready."""
         self._queueing = queueing
         self._retry_at: Deadlines[int] | None = None
         self._barriers: deque[_Barrier] = deque()
@@ -164,6 +170,11 @@ class DagScheduler:
             tasks = self._hold(tasks, self._retry_at, BACKOFF)
         if is_new and tasks:
             self.record(TasksQueued(tuple(tasks)))
+        shapes = self.fold.tasks.shapes
+        for task in tasks:  # `any` would make a call for each task.
+            if shapes[task].wait_name:
+                tasks = self._hold_for_values(tasks)
+                break
         for barrier in self._barriers:
             tasks = self._hold(tasks, barrier.tasks, UNLOGGED)
         if self.suspensions:
@@ -179,6 +190,12 @@ class DagScheduler:
         """Move the tasks that are `held` to the state. Returns the others."""
         self.states.move([task for task in tasks if task in held], state)
         return [task for task in tasks if task not in held]
+
+    def _hold_for_values(self, tasks: Sequence[int]) -> list[int]:
+        from meshflow.core.owner.value_waits import ValueWaits  # Few runs need it.
+
+        self.value_waits = self.value_waits or ValueWaits(self.log.run, self.fold, self.states)
+        return self._hold(tasks, self.value_waits.hold_back(tasks), AWAITING)
 
     # --- queued tasks ---
 
@@ -229,11 +246,25 @@ class DagScheduler:
         if self.limits and (admitted := self.limits.release(now)):
             self._route(self.states.select(admitted, LIMITED))
 
+    def release_awaiting(self, now: float, wall_offset_s: float) -> None:
+        """Log the waits that begin or end. A task gets its value only after the log says which value that is."""
+        released: dict[int, None] = {}
+        for entry in self.value_waits.entries(now, wall_offset_s) if self.value_waits else ():
+            assert entry.wait is not None
+            self.record(entry, len(entry.wait.value.text.encode()) if entry.wait.value else 0)
+            if entry.wait.is_over and entry.task is not None:
+                released[entry.task] = None
+        if released:
+            self.hold_until_logged([*released])
+            self._route([*released])
+
     def will_release(self, task: int) -> bool:
         """Whether the hold that the state of the task names really has the task, which would otherwise wait forever."""
         state = self.states.codes[task]
         if state == BACKOFF:
             return self._retry_at is not None and task in self._retry_at
+        if state == AWAITING:
+            return self.value_waits is not None and self.value_waits.is_holding(task)
         if state == UNLOGGED:
             return any(task in barrier.tasks for barrier in self._barriers) and not self.log.is_idle
         if state == LIMITED:
@@ -241,8 +272,10 @@ class DagScheduler:
         return state in self.suspensions
 
     def deadline(self) -> float:
-        """When `release_due` is next due."""
+        """When `release_due` or `release_awaiting` is next due."""
         due = math.inf if self._retry_at is None else self._retry_at.next_at()
+        if self.value_waits:
+            due = min(due, self.value_waits.deadline())
         return min(due, self.limits.deadline()) if self.limits else due
 
 

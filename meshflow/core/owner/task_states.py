@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from meshflow.protocol.waits import TaskState
 
-UPSTREAM, READY, BACKOFF, UNLOGGED, TAKEOVER, PAUSED, LIMITED, QUEUED, CHAINED, RUNNING, ENDED = TaskState
+UPSTREAM, READY, BACKOFF, UNLOGGED, TAKEOVER, PAUSED, LIMITED, QUEUED, CHAINED, RUNNING, ENDED, AWAITING = TaskState
 
-HELD = (BACKOFF, UNLOGGED, TAKEOVER, PAUSED, LIMITED)
+HELD = (BACKOFF, AWAITING, UNLOGGED, TAKEOVER, PAUSED, LIMITED)
 """The states in which the owner holds a ready task back, in the order in which it tests for them."""
 
 WAITING = (READY, *HELD, QUEUED)
@@ -33,6 +33,7 @@ class Transition(NamedTuple):
 TRANSITIONS = (
     Transition((UPSTREAM,), READY, "parents done"),
     Transition((READY,), BACKOFF, "retry delay"),
+    Transition((READY,), AWAITING, "value not sent"),
     Transition((READY,), UNLOGGED, "log not written"),
     Transition((READY,), TAKEOVER, "nodes not heard"),
     Transition((READY,), PAUSED, "run paused"),

@@ -35,6 +35,7 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tree
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
+from meshflow.core.retry.sent_values import ASKED_AGAIN, outdated_waits, repeated_values, unused_values
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import WORDINGS
 from meshflow.core.run.provenance import instant
@@ -45,6 +46,7 @@ from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
 from meshflow.protocol.earlier_calls import CALLS, EarlierCalls, archive_key
 from meshflow.protocol.graph import ONLY, DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.inbox import inbox_of
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.outcome_adapter import C, read_outcome, with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome, Topic
@@ -217,6 +219,8 @@ class Retry:
         """For each dag run, the values that the repeated tasks need."""
         self._offers: dict[str, CallOffers] = {}
         """For each dag run in which tasks have called tasks."""
+        self._inbox: list[Batch] = []
+        """The sent values that the new run gets."""
 
     def plan(self) -> Steps[Plan]:
         """The requests that find out which tasks will run again. They change nothing.
@@ -251,7 +255,7 @@ class Retry:
             outdated = self._ledger.outdated(self._selection.is_kept, differences, self._changed_arguments)
             if not outdated and (not self._has_completed or any(self._reruns())):
                 _, outdated = yield from self._data()
-            if not outdated:
+            if not outdated and not self._ask_again():
                 break
             for attempt, why in outdated.items():
                 self._selection.drop(attempt, why)
@@ -266,9 +270,9 @@ class Retry:
         reusing = {dag.old_spec.tasks[task].name: None for dag in self._dags.values() for task in dag.reusing}
         versions = tuple({text: None for _, _, text in made_with})
         notes = [WORDINGS[Topic.VERSIONS].sentence(versions)] if versions else []
-        plan = Plan(
-            tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), (*self._warnings(), *notes), versions
-        )
+        dropped = yield from self._select_sent_values()
+        doubts = (*self._warnings(), *dropped, *notes)
+        plan = Plan(tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), doubts, versions)
         if self._has_completed and not plan.again and not self._has_other_result:
             advice = notes[0] if notes else f"to run it again, {restart_advice(self._old)}"
             raise self._refusal(f"it has completed, so there is nothing to retry; {advice}")
@@ -288,6 +292,13 @@ class Retry:
 
     def _call_offers(self) -> list[tuple[str, CallOffers]]:
         return [(name, offers) for name, offers in self._offers.items() if name in self._dags]
+
+    def _ask_again(self) -> bool:
+        """Let the waits run again whose values are outdated. Returns whether there are any."""
+        waits = [(dag, task) for dag in self._dags.values() for task in outdated_waits(dag)]
+        for dag, task in waits:
+            self._selection.mark_rerun(dag, task, ASKED_AGAIN)
+        return bool(waits)
 
     def _other_versions(self) -> Differences:
         recorded = ((each.record.host, one) for each in self._ledger.attempts for one in each.record.dependencies)
@@ -318,6 +329,8 @@ class Retry:
         yield from self._copy([value for value in others if is_persistent(value.blob) or not spec.clear_data_store])
         for dag in self._dags.values():
             yield from self._write_dag(dag)
+        for seq, batch in enumerate(self._inbox):
+            yield from self._ask(Append(replace(batch, run=inbox_of(self._new), seq=seq)))
         yield from self._write_run()
         return (yield from self._create())
 
@@ -336,6 +349,15 @@ class Retry:
     def _read_log(self, run: RunId, since: int) -> Steps[list[Batch]]:
         (answer,) = yield from self._ask(ReadLog(run, since))
         return [batch for batch in answer if isinstance(batch, Batch)] if isinstance(answer, tuple) else []
+
+    def _select_sent_values(self) -> Steps[list[str]]:
+        """Decide on the inbox of the new run. Returns the warnings about dropped values."""
+        inbox: list[Batch] = []
+        while batches := (yield from self._read_log(inbox_of(self._old.run), len(inbox))):
+            inbox += batches
+        unused, dropped = unused_values(inbox, self._dags.values())
+        self._inbox = unused if self._forced else [*repeated_values(inbox, self._dags.values()), *unused]
+        return dropped
 
     def _read_run(self) -> Steps[tuple[list[DagStarted], dict[str, DagEnded], dict[RunId, list[int]]]]:
         """The dag runs of the old run, their ends, and the tasks of each that were refused a dag run. The log is read

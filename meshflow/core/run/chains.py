@@ -60,4 +60,4 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
 
 def _is_plain(spec: TaskSpec) -> bool:
     is_special = spec.at_most_once or spec.resumes or spec.always or spec.files or spec.has_files or spec.needs
-    return spec.timeout_s is None and not is_special and not spec.limit and spec.splits is None
+    return spec.timeout_s is None and not (is_special or spec.limit or spec.wait_name) and spec.splits is None

@@ -49,6 +49,7 @@ from meshflow.core.run.task_graph import TaskGraph
 from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
@@ -136,6 +137,7 @@ class DagRun(TaskGraph):
         self.lost_on: dict[tuple[int, NodeId], None] = {}
         """The tasks and nodes of the losses that have counted."""
         self.needs = Needs()
+        self.value_waits: dict[int, ValueWait] = {}
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
         self.ends: dict[int, TaskEnded] = {}
@@ -187,6 +189,10 @@ class DagRun(TaskGraph):
         outcome = self.outcome
         if self.missing.tolerated and self.end_state is State.FAILED and self.ended is None:
             outcome = outcome.with_remark(self.missing.summary(self._describe, self.is_search, self.tasks.shapes))
+        if self._limits and self.ended is None:
+            from meshflow.core.run.exclusions import exclusion_notes  # Few runs need it.
+
+            self._notes = merged(self._notes, exclusion_notes(self, self._limits))
         return run_ended(self.end_state, outcome, self._notes)
 
     def is_halted(self, task: int) -> bool:
@@ -323,6 +329,8 @@ class DagRun(TaskGraph):
                 for task in tasks:
                     if states[task] is waiting:
                         states[task] = queued
+            case Noted(task=int(task), wait=ValueWait() as wait):
+                self.value_waits[task] = wait
             case Claimed() | Noted() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:

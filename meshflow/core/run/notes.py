@@ -33,6 +33,10 @@ WORDINGS = {
         "a repeated task gave start_dag other data than its earlier attempt, so the sub-dags of both attempts ran: ",
         "if that repeats work, keep times and random values out of the data",
     ),
+    Topic.EXCLUDED: Wording(
+        "tasks have run although an Action has excluded them: ",
+        "any other parent or instance allows a task, so to choose a branch, call the tasks in a task with `if`",
+    ),
     Topic.REPEATED: Wording(
         "a value has reached a command once for each row of its group, from ",
         "to get it once, make it a key of group()",

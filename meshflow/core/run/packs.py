@@ -32,7 +32,7 @@ def size_for(count: int, slots: int) -> int:
 def kind_of(spec: TaskSpec, *more: object) -> object:
     """The properties that all tasks of a pack have in common; `more` contains further ones. None: such a
     task is always sent alone."""
-    is_special = spec.at_most_once or spec.resumes or spec.limit or spec.has_files
+    is_special = spec.at_most_once or spec.resumes or spec.limit or spec.has_files or spec.wait_name
     if is_special or spec.timeout_s is not None or spec.splits is not None:
         return None
     return spec.payload, spec.queue, spec.persist, *more

@@ -38,7 +38,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
     elif state is State.FAILED and not fold.is_halted(task):
-        retry = fold.failures[task] < fold.tasks.shapes[task].retries
+        retry = fold.failures[task] < fold.tasks.shapes[task].retries and not read_outcome(report).is_permanent
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
     fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)

@@ -30,6 +30,7 @@ from meshflow.ids import NodeId
 from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.outcome_adapter import read_note, read_outcome, tells_of_unobserved_node
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome
 from meshflow.protocol.records import (
@@ -169,6 +170,8 @@ class TaskView(Struct, frozen=False, gc=False):
     """Of a mapped task: the `Links` of its rows. None for a parent: each row follows the one with its own number."""
     caller: int | None = None
     """The number of the task that has called this task or its map; None: the task is part of its dag."""
+    wait: ValueWait | None = None
+    """Of `wait_for`: its wait, without the value; None: the wait has not begun."""
 
     @property
     def reason(self) -> str:
@@ -312,6 +315,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
                 self.is_claimed = True
             case StopAsked():
                 self.is_troubled = True
+            case Noted(task=int(task), wait=ValueWait() as wait):
+                self.tasks[task].wait = replace(wait, value=None)
             case Noted():
                 self.has_unobserved_node |= tells_of_unobserved_node(entry)
                 if (note := read_note(entry)) is not None:

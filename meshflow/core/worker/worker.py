@@ -22,7 +22,7 @@ Invariants:
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from meshflow.core.worker.backlog import Backlog, Spool
 from meshflow.core.worker.bookings import Bookings
@@ -34,7 +34,7 @@ from meshflow.core.worker.pace import BRIEF_S, Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
 from meshflow.core.worker.signals import PendingSignals
 from meshflow.core.worker.worker_settings import WorkerSettings
-from meshflow.ids import NodeId, RunId, calls_of, is_calls
+from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
@@ -459,6 +459,15 @@ class Worker:
         self.is_draining = True
         self._return_waiting()
         return self._recall()
+
+    def return_jobs_of(self, runs: Container[RunId]) -> list[Effect]:
+        """Return every task of these workflow runs that has not started (pause)."""
+        own = [(attempt, held) for attempt, held in self._held.items() if workflow_of(attempt.run) in runs]
+        for attempt, held in own:
+            if not held.is_started and attempt == held.job.attempt:
+                self._return_job(held)
+        started = tuple([attempt for attempt, held in own if held.is_started])
+        return [Recall(started, halts=True)] if started else []
 
     def _return_waiting(self) -> None:
         while held := self._held.first:

@@ -46,6 +46,8 @@ class RunTask(Struct):
     """Whether the process must drop all earlier code."""
     places: dict[str, tuple[int, int]] | None = None
     """`{blob: (number of the file, offset)}` for the values that are not inline; None: all are inline."""
+    kill_grace_s: float = 0.0
+    """The time that the node gives a task between SIGTERM and SIGKILL."""
 
 
 class Reply(Struct):

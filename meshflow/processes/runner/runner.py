@@ -41,7 +41,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
-from meshflow.packing.calls import FORK_S, Terminated
+from meshflow.packing.calls import FORK_S, Terminated, is_retryable
 from meshflow.pickling import buffers, class_states, random_streams
 from meshflow.pickling.error_copies import pickle_for_log
 from meshflow.pickling.file_pool import reopen
@@ -194,6 +194,8 @@ class TaskRunner:
         """The options of the task whose own code has begun; None: it is still being loaded."""
         self._caller: TaskCaller | None = None
         """None: the running task has called no task."""
+        self._retry_on: object = None
+        """The option of that task."""
         self._is_staged = False
         """Whether the running task works in a folder of its own."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
@@ -419,6 +421,8 @@ class TaskRunner:
         record, outcome = observer.end(), failure_outcome(exc, self._running)
         if self._caller is not None:
             outcome = replace(outcome, task=self._caller.failed_call(exc))
+        if self._running is not None and self._running.retries and not is_retryable(self._retry_on, exc):
+            outcome = outcome.as_permanent()
         process_tree.await_sigterm_after(foreign_text(exc))
         return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=pickle_for_log(exc))
 
@@ -440,6 +444,7 @@ class TaskRunner:
         if frame.drops_code:
             self.drop_code()
         self._codes.update(frame.codes)
+        process_group.task_grace_s = frame.kill_grace_s
         self._workflow_id, self._dag_name = workflow_of(frame.job.attempt.run), dag_run_name(frame.job.attempt.run)
         known = (self._codes, self._bundles, self._callees)
         return all(any(digest in each for each in known) for digest in frame.job.payloads)
@@ -453,7 +458,7 @@ class TaskRunner:
             return self._split(task, replace(job, name=name), number, files)
         client, data = TaskClient(self._link, number), input_of(job, name, files)
         offer = None
-        if job.called:
+        if job.called and not task._is_wait:  # The owner has chosen the value of a wait.
             from meshflow.processes.runner.offers import Offer  # Most runs have no called tasks.
 
             offer = Offer(client, job, job.called, task, data)
@@ -474,7 +479,7 @@ class TaskRunner:
         trace = observer.trace() if task._is_traced(job.forced) else None
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
-        self._is_staged = task.has_files
+        self._is_staged, self._retry_on = task.has_files, task._retry_on
         if task._job_limit:
             limited.announce(task, client)
         if task._may_call:
@@ -548,6 +553,8 @@ class TaskRunner:
         self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, Mappable):
             bind_row(task, job, files)
+        if task._is_wait:
+            task._receive_wait(job.forced)
         if bundle.may_draw:
             random_streams.seed_from_attempt()
         return task

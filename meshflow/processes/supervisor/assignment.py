@@ -41,6 +41,8 @@ class Assignment(Struct, frozen=False, eq=False):
     """The attempts that were asked to stop."""
     pending_kills: Mapping[Attempt, Outcome] = field(default_factory=dict)
     """The attempts that must end before they start, and their outcomes. Other attempts of their pack are running."""
+    is_halted: bool = False
+    """Whether its run was paused, so that the tasks that have not started go back to their owner."""
     death_count: int = 0
     """The number of processes that died when this was their next job, but had not started."""
     started_at: float = 0.0

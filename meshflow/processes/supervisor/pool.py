@@ -305,6 +305,7 @@ class Pool:
             self._last_number,
             self._loop,
             self._events,
+            kill_grace_s=self._settings.kill_grace_s,
             max_output_bytes=self._settings.max_output_bytes,
             max_code_bytes=self._settings.max_code_bytes,
         )

@@ -175,6 +175,17 @@ class Supervisor:
         self._allocator.place()
         return recalled
 
+    def halt(self, attempts: Sequence[Attempt]) -> None:
+        """Let the running packs and chains of these attempts start no further task. `recall` must follow."""
+        for attempt in attempts:
+            if attempt in self._jobs:
+                self._jobs[attempt].is_halted = True
+        for process in list(self._allocator.busy.values()):
+            if any(each.is_halted for each in process.assignments):
+                self._allocator.requeue(self._allocator.settle(process))
+                if (head := process.head) and head.is_halted and isinstance(head.job, GroupJob):
+                    process.progress.halt(head.first_number)
+
     def answer(self, attempt: Attempt, call: int, result: Answer, error: str = "") -> None:
         """Answer a signal or a store request of a task. An attempt that has ended needs no answer."""
         self.store_calls.pop((attempt, call), None)
@@ -307,6 +318,9 @@ class Supervisor:
     def _singles(self, assignment: Assignment, start: int) -> list[Assignment]:
         """Divide a pack into single tasks, beginning at a place. In a chain, only the first of them can be a single
         task; those behind it are returned to their owner."""
+        if assignment.is_halted:
+            self._cut(assignment, start)
+            return []
         job, places = assignment.job, range(start, len(assignment.attempts))
         if isinstance(job, ChainJob):
             self._cut(assignment, max(1, start))
@@ -363,6 +377,10 @@ class Supervisor:
         assert tried.original is not None
         if tried.timeout is not None:
             tried.timeout.cancel()
+        if tried.is_halted:
+            self._jobs.pop(tried.original.attempt, None)
+            self._events.reported(Returned(tried.original.attempt))
+            return
         assignment = Assignment(tried.original, tried.codes, tried.files, stopping=tried.stopping)
         self._jobs[assignment.attempt] = assignment
         self._allocator.waiting.appendleft(assignment)

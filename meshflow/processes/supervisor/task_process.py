@@ -114,6 +114,7 @@ class TaskProcess:
         *,
         max_output_bytes: int,
         max_code_bytes: int,
+        kill_grace_s: float = 0.0,
     ) -> None:
         """Open the connections. The other ends are in `endpoints`, and must be passed to the forked process.
 
@@ -147,7 +148,7 @@ class TaskProcess:
         """The timers for further actions if the process does not end in time."""
         self._loop = loop
         self._events = events
-        self._max_code_bytes = max_code_bytes
+        self._max_code_bytes, self._kill_grace_s = max_code_bytes, kill_grace_s
         self._codes: dict[str, None] = {}
         """The digests of the code that the process has."""
         self._code_bytes = 0
@@ -214,7 +215,7 @@ class TaskProcess:
         if drops_code:
             new, new_bytes = dict(codes), sum(map(len, codes.values()))
         places, filenos = locate_files(assignment.files) if assignment.files else (None, [])
-        self._jobs.put(number, pack(RunTask(number, job, new, drops_code, places)), filenos)
+        self._jobs.put(number, pack(RunTask(number, job, new, drops_code, places, self._kill_grace_s)), filenos)
         if drops_code:
             self._codes.clear()
             self._code_bytes, self._must_drop_code = 0, False

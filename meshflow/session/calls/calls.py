@@ -31,7 +31,7 @@ from meshflow.core.upkeep.code import save_requests
 from meshflow.errors import UsageError
 from meshflow.ids import NO_NODE, NodeId, RunId, short_digest
 from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
-from meshflow.models.option_table import For, named_options, read_options
+from meshflow.models.option_table import For, RetryOn, named_options, read_options
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import (
     PendingArguments,
@@ -107,6 +107,8 @@ class CallOptions(Struct):
     """As in `NeedOptions`."""
     explicit: tuple[str, ...] = ()
     """The options that the program has set. They win over those of a `@task` function."""
+    retry_on: RetryOn = None
+    """Only these exceptions are retried: classes, or a function of the exception. None: all."""
 
     def for_function(self, function: Callable[..., T]) -> "tuple[CallOptions, Callable[..., T]]":
         """The options and the plain function for calls of a function that may have `@task`.
@@ -163,6 +165,7 @@ class Options(NeedOptions, total=False):
     retries: int
     retry_delay: Duration
     backoff: float
+    retry_on: RetryOn
 
 
 class PreparedFunction:
@@ -303,7 +306,9 @@ class PreparedFunction:
 @lru_cache  # Two options are compared quickly if they are the same object.
 def _function_record(digest: str, name: str, options: CallOptions, profile: bytes) -> Function:
     function = Function(digest, name, options.queue, options.priority, options.timeout, profile=profile)
-    repeats = Repeats(options.retries, options.retry_delay, options.backoff) if options.retries else None
+    repeats = (
+        Repeats(options.retries, options.retry_delay, options.backoff, options.retry_on) if options.retries else None
+    )
     return replace(function, at_most_once=options.at_most_once, repeats=repeats)
 
 

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.outcomes import CallResults
 from meshflow.errors import UsageError
-from meshflow.packing.calls import failure_outcome, load_results, unpack_flat
+from meshflow.packing.calls import failure_outcome, is_retryable, load_results, unpack_flat
 from meshflow.protocol.outcomes import Outcome
 
 
@@ -50,7 +50,7 @@ def settle_batch(
             if is_result and not was_result:
                 succeeded(call)
             was_result = is_result
-            if is_result or not try_again(call, failure_outcome(packed[count], value)):
+            if is_result or not try_again(call, _outcome(call, packed[count], value)):
                 settle(call, is_result, value)
             count += 1
         if not count and ended.held is None:
@@ -60,6 +60,11 @@ def settle_batch(
             settle(call, False, CallFailed(f"call of {call.function.name!r} failed: its result is damaged: {exc!r}"))
         return len(ended.calls)
     return count
+
+
+def _outcome(call: Call, result: object, error: BaseException) -> Outcome:
+    outcome, repeats = failure_outcome(result, error), call.function.repeats
+    return outcome if repeats is None or is_retryable(repeats.retry_on, error) else outcome.as_permanent()
 
 
 def settle(call: Call, is_result: bool, value: Any) -> None:

@@ -272,6 +272,10 @@ class Mesh:
             member for member in list(self._members.values()) if member.status in (Status.ALIVE, Status.SUSPECT)
         )
 
+    def has_older_nodes(self) -> bool:
+        """Whether a node of the release before is or was a member, according to the latest messages."""
+        return any(each.is_older for each in list(self._members.values()))
+
     def node_name(self, node: NodeId) -> str:
         """The name of a node, or the beginning of its id if nobody knows the name; empty for no node."""
         if node and node not in self._names and node not in self._looked_up and self._can_look_up():

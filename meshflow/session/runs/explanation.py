@@ -332,7 +332,7 @@ def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> lis
         elif task.state is State.QUEUED:
             wait = waits.get(index, task.queue)
             if (
-                key := (task.queue, task.needs, task.at_most_once, task.limit, wait, task.outcome.summary)
+                key := (task.queue, task.needs, task.at_most_once, task.limit, task.wait, wait, task.outcome.summary)
             ) not in texts:
                 texts[key] = within(view, of_waiting(task, "", nodes, wait)).text
             found.append((task.name, texts[key]))

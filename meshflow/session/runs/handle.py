@@ -422,13 +422,29 @@ class RunHandle:
         return self._end(Stop.CANCEL, reason)
 
     def pause(self) -> bool:
-        """Start no further task until `resume`. Tasks that nodes already have still run. Returns False if the run has
-        already ended."""
+        """Start no further task until `resume`. This returns when all nodes have confirmed the pause; running tasks
+        finish. Returns False if the run has already ended."""
         return self._pause(time.time())
 
     def resume(self) -> bool:
         """Let a paused run continue. Returns False if the run has already ended."""
         return self._pause(None)
+
+    def send(self, name: str, value: Any, *, force: bool = False) -> None:
+        """Send a value to the next `wait_for(name)` of the run. The store has the value when this returns, and keeps it
+        until a task waits for it. The value consists of the types of JSON.
+
+        Raises:
+            UsageError: the run has ended, or the value is too large or has a wrong type.
+            NotFound: the name looks like a misspelling of another one, unless `force`.
+        """
+        if warning := self._send(name, value, force):
+            _LOG.warning("run %s: %s", self.id, warning)
+
+    def _send(self, name: str, value: object, force: bool) -> str:
+        from meshflow.session.runs.sending import send_value
+
+        return send_value(self, name, value, force=force).warning
 
     def retry(self, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]) -> "RunHandle":
         """Run the tasks again that did not complete or have changed, and all tasks that depend on them. Returns the new
@@ -478,6 +494,10 @@ class RunHandle:
     def _pause(self, at: float | None) -> bool:
         accepted = self._client.ask(PauseRun(self.id, at)) is True
         self._client.mesh.hint(RunOpen(self.id))
+        if accepted and at is not None:
+            from meshflow.session.runs.pausing import confirm_pause
+
+            confirm_pause(self)
         for part in self._parts() if accepted else ():
             part._pause(at)
         return accepted

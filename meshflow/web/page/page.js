@@ -153,6 +153,10 @@ const announce = text => { const line = document.getElementById("announcement");
 // --- pieces ---
 
 const soft = (...text) => h("p", { class: "soft" }, text);
+const p = (...content) => h("p", {}, content);
+const muted = (...text) => h("span", { class: "soft" }, text);
+const strip = (...content) => h("div", { class: "bar" }, content);
+const errorLine = () => h("p", { class: "problem", role: "alert" });
 const button = (text, onclick, more) => h("button", { type: "button", onclick, ...more }, text);
 const sheet = (title, ...content) => h("section", { class: "sheet", "data-key": title }, h("h2", {}, title), content);
 const fields = pairs => h("dl", {}, pairs.filter(Boolean).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
@@ -167,6 +171,7 @@ const command = text => button(h("code", {}, text), async event => {
   getSelection().selectAllChildren(own);
   await navigator.clipboard?.writeText(own.textContent).then(() => announce("Copied"), () => {});
 }, { class: "command", title: "Copy the command" });
+const runCommand = (verb, run) => p(command(`meshflow ${verb} ${short(run)}`));
 
 // Advice in words may end with a command.
 const remedy = fix => {
@@ -192,12 +197,12 @@ function coloured(text) {
 }
 
 const downloads = (items = []) => items.length ? h("span", { class: "downloads" }, items.map(each => h("a", { href: each.url, download: each.name, title: `Download ${each.name}`, "aria-label": `Download ${each.name}` }, each.format)),
-  items.filter(each => each.warning).map(each => h("span", { class: "soft" }, each.warning))) : null;
+  items.filter(each => each.warning).map(each => muted(each.warning))) : null;
 
 function why(reason) {
   return h("div", { class: "why" },
-    reason.text, reason.since ? h("span", { class: "soft" }, " (", when(reason.since), ")") : null,
-    reason.until ? h("span", { class: "soft" }, " until ", when(reason.until)) : null,
+    reason.text, reason.since ? muted(" (", when(reason.since), ")") : null,
+    reason.until ? muted(" until ", when(reason.until)) : null,
     reason.fix ? h("div", {}, remedy(reason.fix)) : null, reason.because.map(why));
 }
 
@@ -237,11 +242,11 @@ const places = {
     newest = items[0]?.created_at;
     const names = [...new Set([...runs.items.map(run => run.workflow), query.get("workflow")])].filter(Boolean).sort();
     return [
-      h("div", { class: "bar" }, h("h1", {}, "Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
+      strip(h("h1", {}, "Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
         fresh ? button(`${fresh} new`, () => { newest = null; refresh(); }) : null, h("a", { href: "#/submit", class: "button main", "data-key": "submit" }, "Submit a workflow")),
       warningsOf(mesh),
       mesh.calls.items.length ? h("ul", { class: "sheet calls", "data-key": "calls", "aria-label": "Calls of programs" }, mesh.calls.items.map(each => h("li", {}, "Calls of ", link("/nodes", each.function), `: ${callsOf(each)}`))) : null,
-      h("div", { class: "bar" }, searchBox(query, "Search runs"),
+      strip(searchBox(query, "Search runs"),
         choice(query, "state", [["", "all states"], ["running,queued", "open"], ["completed", "completed"], ["failed,aborted,lost", "failed"], ["cancelled,stopped", "cancelled"]]),
         choice(query, "workflow", [["", "all workflows"], ...names.map(name => [name, name])]),
         h("input", { type: "date", class: "filter", "aria-label": "Day", value: query.get("day") || "", onchange: filter("day") })),
@@ -250,7 +255,7 @@ const places = {
         td("tight", h("progress", { class: run.state, max: run.counts.total || 1, value: run.counts.done, "aria-label": "Tasks done" }), ` ${run.counts.done}/${run.counts.total}`),
         td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("text reason", [timeLeft(run), run.now?.text || run.summary].filter(Boolean).join("; "))))))
         : h("div", { class: "sheet empty", "data-key": "none" }, query.size ? ["No run fits. ", link("/runs", "Show all")] : ["No run yet. Submit a workflow here, or in a terminal: ", command("meshflow submit simple")]),
-      runs.older ? h("p", {}, link(here({ before: runs.older }), "Older runs")) : null,
+      runs.older ? p(link(here({ before: runs.older }), "Older runs")) : null,
     ];
   },
 
@@ -261,25 +266,25 @@ const places = {
     const act = (verb, onclick) => button(capital(verb), onclick, { title: `meshflow ${verb} ${short(run)}`, "data-key": verb === "resume" ? "pause" : verb });
     const hold = run.paused_at ? "resume" : "pause";
     return [
-      h("div", { class: "bar" }, h("h1", {}, run.name), h("span", { id: "state" }, stateOf(run)),
+      strip(h("h1", {}, run.name), h("span", { id: "state" }, stateOf(run)),
         h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.work.done}/${run.work.total} tasks`), run.work.text && ` (${run.work.text})`, run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
         kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
           h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
       h("div", { class: "split", "data-key": run.id },
         h("div", { class: "sheet" }, h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, capital(name)))),
           h("div", { "data-key": shown }, left)),
-        h("div", { class: "side", "data-key": `${dag}/${task}` }, right)),
+        h("div", { class: "side", "data-key": `${dag}/${task}` }, !kept && run.waits_for.map(name => sendForm(run, name)), right)),
     ];
   },
 
   async nodes() {
     const [mesh, queues] = await Promise.all([ask("mesh"), ask("queues")]);
-    const drain = node => confirmed(`Drain ${node.name}?`, [h("p", {}, "It finishes its tasks, takes no new ones, and then ends."), command(`meshflow stop ${quoted(node.name)}`)], () => ask(`nodes/${part(node.id)}/drain`, {}), "Drain the node");
+    const drain = node => confirmed(`Drain ${node.name}?`, [p("It finishes its tasks, takes no new ones, and then ends."), command(`meshflow stop ${quoted(node.name)}`)], () => ask(`nodes/${part(node.id)}/drain`, {}), "Drain the node");
     return [
-      h("div", { class: "bar" }, h("h1", {}, "Nodes")),
+      strip(h("h1", {}, "Nodes")),
       warningsOf(mesh),
       h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
-        h("div", { class: "bar" }, h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
+        strip(h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
         h("div", { class: "slots" }, [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
           const busy = node.running[slot];
           if (!busy) return slot < node.busy_slots ? h("span", { class: "slot busy", title: "A task has several cpus" }, "in use") : h("span", { class: "slot" }, "free");
@@ -288,17 +293,17 @@ const places = {
         })),
         fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
       mesh.pools.map(pool => [h("h2", {}, "Pool ", h("span", { class: "name" }, pool.id)),
-        h("p", { class: "soft" }, `${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
+        soft(`${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
         pool.jobs.length ? h("div", { class: "sheet flat", "data-key": `pool/${pool.id}` }, table(["Job", "State", "Id", "Reason"], pool.jobs.map(job => h("tr", { "data-key": job.name },
           td("", job.name), td("", job.state), td("", job.id), td("", job.reason))))) : null]),
-      mesh.replication && [h("h2", {}, "Replicas of the store"), mesh.replication.may_lose_host ? h("p", { class: "soft" }, capital(mesh.replication.text)) : null,
+      mesh.replication && [h("h2", {}, "Replicas of the store"), mesh.replication.may_lose_host ? soft(capital(mesh.replication.text)) : null,
         h("div", { class: "sheet flat", "data-key": "replicas" }, table(["Host", "State", "Vote", "Address"], mesh.replication.replicas.map(each => h("tr", { "data-key": each.address },
           td("", each.host), td(each.state === "silent" ? "problem" : "", each.state), td("", each.has_vote ? "yes" : "no"), td("mono", each.address)))))],
       h("h2", {}, "Queues"),
       h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
         td("", [...queue.nodes, ...queue.pools.map(name => `pool ${name}`)].join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
-        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), h("span", { class: "soft" }, ` ${run.count} waiting, for ${lasted(run.since)}`))),
-          queue.calls.map(each => h("div", {}, `calls of ${each.function}`, h("span", { class: "soft" }, ` ${callsOf(each)}`)))))))),
+        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), muted(` ${run.count} waiting, for ${lasted(run.since)}`))),
+          queue.calls.map(each => h("div", {}, `calls of ${each.function}`, muted(` ${callsOf(each)}`)))))))),
     ];
   },
 
@@ -306,7 +311,7 @@ const places = {
     const found = await ask("schedules");
     const turn = (each, verb) => button(capital(verb), () => atOnce(`schedules/${each.id}/${verb}`), { title: `meshflow schedule ${verb} ${short(each)}` });
     return [
-      h("div", { class: "bar" }, h("h1", {}, "Schedules")),
+      strip(h("h1", {}, "Schedules")),
       found.items.length ? h("div", { class: "sheet flat" }, table(["Workflow", "When", "Next run", "Last run.wide", "Arguments.wide", "Action.number"], found.items.map(each => h("tr", { "data-key": each.id },
         td("", link(`/runs?workflow=${part(each.workflow)}`, each.workflow)), td("mono", each.files ?? `${each.cron}  ${each.timezone}`), td("text", each.is_paused ? state("paused") : each.files || each.explanation.code === "limit_reached" ? why(each.explanation) : when(each.next_at)),
         td("wide", each.last_run ? link(`/runs/${each.last_run}`, state(each.last_state)) : "none yet"), td("wide text mono", written(each.arguments)), td("number", turn(each, each.is_paused ? "resume" : "pause"))))))
@@ -317,7 +322,7 @@ const places = {
   async submit([name]) {
     const found = await ask("workflows"), chosen = found.items.find(each => each.name === name);
     return [
-      h("div", { class: "bar" }, h("h1", {}, chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
+      strip(h("h1", {}, chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
       chosen ? form(chosen) : h("div", { class: "sheet flat" }, table(["Workflow", "What it does", "Parameters.wide"], found.items.map(each => row(`/submit/${part(each.name)}`, each.name,
         td("name", link(`/submit/${part(each.name)}`, each.name)), td("", (each.help || "").split("\n")[0]), td("wide text mono", each.parameters.map(one => one.name).join(", ")))))),
       !chosen && (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => h("li", {}, each))) : null,
@@ -326,7 +331,7 @@ const places = {
 };
 
 function form(workflow) {
-  const problem = h("p", { class: "problem", role: "alert" }), same = h("span", {}), submit = h("button", { class: "main" }, "Submit");
+  const problem = errorLine(), same = h("span", {}), submit = h("button", { class: "main" }, "Submit");
   const inputs = workflow.parameters.map((each, place) => {
     const value = each.default === null || each.default === undefined ? "" : asText(each.default), own = { id: `field-${place}`, name: each.name, "data-was": value, required: each.required };
     return each.type === "bool" ? h("select", own, [...new Set([value, "true", "false"])].map(text => h("option", {}, text))) : h("input", { ...own, value });
@@ -341,7 +346,7 @@ function form(workflow) {
   };
   oninput();
   return h("form", { class: "sheet", "data-key": workflow.name, onsubmit, oninput }, h("pre", { class: "soft" }, workflow.help || ""),
-    workflow.parameters.map((each, place) => [h("label", { for: `field-${place}` }, each.name, " ", h("span", { class: "soft" }, [each.type, each.help].filter(Boolean).join(": "))), inputs[place]]), h("p", {}, submit, " ", same), problem);
+    workflow.parameters.map((each, place) => [h("label", { for: `field-${place}` }, each.name, " ", muted([each.type, each.help].filter(Boolean).join(": "))), inputs[place]]), p(submit, " ", same), problem);
 }
 
 // --- a run ---
@@ -377,20 +382,20 @@ const views = {
     if (query.get("state")) states[query.get("state")] = 0;
     for (const dag of run.dags) for (const [word, count] of Object.entries(dag.states)) states[word] = (states[word] || 0) + count;
     return [
-      h("div", { class: "bar" }, searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), h("span", { class: "grow" }),
-        h("span", { class: "soft" }, found.total > found.items.length ? `${offset + 1} to ${last} of ` : "", found.total <= found.items.length ? counted(found.total - mapped, "task") : counted(found.total, found.mapped || mapped ? "row" : "task")),
+      strip(searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), h("span", { class: "grow" }),
+        muted(found.total > found.items.length ? `${offset + 1} to ${last} of ` : "", found.total <= found.items.length ? counted(found.total - mapped, "task") : counted(found.total, found.mapped || mapped ? "row" : "task")),
         offset ? link(here({ offset: Math.max(0, offset - PAGE) }), "Previous") : null, last < found.total && !kept ? link(here({ offset: last }), "Next") : null),
       table(["State", "Task", "Attempts.number", "Node.wide", "Took.number wide", "Reason.wide"], found.items.map(task => make(row(ofTask(run, task.dag, task.name), task.id,
-        td("", state(task.state)), td("name", run.dags.length > 1 ? h("span", { class: "soft" }, `${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name), labelled(task.label)), td("number", !task.instances && task.attempt || ""), td("wide", task.node),
+        td("", state(task.state)), td("name", run.dags.length > 1 ? muted(`${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name), labelled(task.label)), td("number", !task.instances && task.attempt || ""), td("wide", task.node),
         td("number wide", task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), td("wide text reason", task.summary)), { "aria-current": chosen?.dag === task.dag && chosen.task === task.name }, []))),
     ];
   },
 
   results: run => whenRead(madeBy(run), made => [
     made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, each.are_calls ? "Calls" : link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task), downloadsOf(each)), drawResult(run, each))),
-    made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
+    made.results.items.length ? null : soft("No task has returned a result."), unread(made), runCommand("result", run)]),
 
-  files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
+  files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), runCommand("files", run)]),
 
   document: run => whenRead(madeBy(run), made => made.document.length ? made.document.map(drawPart)
     : soft("The document has the data that tasks keep with store.set(). It is empty, or was removed when the run completed; submit with --keep-data to keep it.")),
@@ -521,11 +526,11 @@ function drawRows(run, dag, each) {
   return [values([...each.columns.slice(0, 3), ...!names.length && each.errors.some(Boolean) ? ["value"] : names], lines), soft(notes.filter(Boolean).join("; ")), unread ? soft(unread.error) : null];
 }
 
-const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, h("span", { class: "soft" }, ` ${size(file.size_bytes)}, by ${file.task}`), downloads(file.downloads)),
+const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, muted(` ${size(file.size_bytes)}, by ${file.task}`), downloads(file.downloads)),
   h("p", { class: "soft mono" }, file.id), file.parts.map(drawPart))), files.total > files.items.length ? soft(`the first ${files.items.length} of ${files.total} files`) : null];
 
 const drawNotebooks = notebooks => notebooks.items.map((each, place) => h("details", { class: "made", "data-key": each.id, open: place < 3 },
-  h("summary", {}, each.key, h("span", { class: "soft" }, ` as executed by ${each.task} `), state(each.state), downloads(each.downloads)), each.parts.map(drawPart)));
+  h("summary", {}, each.key, muted(` as executed by ${each.task} `), state(each.state), downloads(each.downloads)), each.parts.map(drawPart)));
 
 // `task` is DAG/NAME; empty: all tasks. A report has only the lines that it shows.
 function output(run, lines, task) {
@@ -557,14 +562,14 @@ function failure({ summary: error = "", details }) {
 
 // An explanation without the errors that stand below it.
 const withoutError = (explanation, error, hasOthers) => error ? { ...explanation, text: explanation.text.split(`: ${error}`, hasOthers ? 1 : undefined).join("") } : explanation;
-const debugging = (run, dag, task) => h("p", {}, command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
+const debugging = (run, dag, task) => p(command(`meshflow debug ${short(run)} ${quoted(run.dags.length > 1 ? `${dag}/${task}` : task)}`));
 
 async function runPanel(run) {
   const lines = await ask(`runs/${run.id}/logs?limit=300`), failed = run.first_failure;
   const count = run.dags.reduce((sum, dag) => sum + (dag.states.failed || 0), 0), causes = run.explanation.because;
   return [
     sheet("Why", why({ ...withoutError(run.explanation, failed?.summary, count > 1), because: failed && run.ended_at ? causes.slice(1) : causes }),
-      count > 1 ? h("p", {}, link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, h("p", {}, command(`meshflow explain ${short(run)}`))),
+      count > 1 ? p(link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, runCommand("explain", run)),
     failed ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), run.dags.length > 1 ? `${failed.dag}/` : "", failed.name), labelled(failed.label), labelled(failed.node && `on ${failed.node}`)),
       debugging(run, failed.dag, failed.name), failure(failed)) : null,
     Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
@@ -580,10 +585,10 @@ async function taskPanel(run, { dag, task }) {
   const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/task?task=${name}`), ask(`runs/${run.id}/logs?task=${name}`)]);
   const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state} ${found.has_rows && run.counts.done}`);
   return [
-    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.summary)),
-      h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`)), found.explanation.code === "failed" ? debugging(run, dag, task) : null),
-    found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [h("p", {}, each.text), each.stack ? traced(each.stack) : null])) : null,
-    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure(each) : traced(each.reason)) : null))) : null,
+    h("section", { class: "sheet" }, strip(h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.summary)),
+      p(command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`)), found.explanation.code === "failed" ? debugging(run, dag, task) : null),
+    found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [p(each.text), each.stack ? traced(each.stack) : null])) : null,
+    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), muted(" ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure(each) : traced(each.reason)) : null))) : null,
     ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     output(run, lines, `${dag}/${task}`),
     found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloadsOf(each), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
@@ -594,28 +599,34 @@ async function taskPanel(run, { dag, task }) {
 // --- doing ---
 
 function confirmed(title, content, action, text) {
-  const problem = h("p", { class: "problem", role: "alert" });
+  const problem = errorLine();
   const act = async event => { event.target.disabled = true; try { await action(); dialog.close(); refresh(); } catch (error) { problem.textContent = error.message; event.target.disabled = false; } };
   const close = button("Close", () => dialog.close());
-  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), h("div", {}, content), problem, h("div", { class: "bar" }, close, action ? button(text, act, { class: "main" }) : null));
+  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), h("div", {}, content), problem, strip(close, action ? button(text, act, { class: "main" }) : null));
   if (!dialog.open) dialog.showModal();
   close.focus();
 }
 
-const atOnce = path => ask(path, {}).then(refresh, error => confirmed("That did not work", h("p", {}, error.message)));
+const atOnce = (path, body = {}) => ask(path, body).then(refresh, error => confirmed("That did not work", p(error.message)));
+
+const sendForm = (run, name) => h("form", { class: "sheet", "data-key": name, onsubmit(event) {
+  event.preventDefault();
+  atOnce(`runs/${run.id}/send`, { name, text: this.text.value });
+  this.reset();
+} }, h("label", {}, p(`Value for ${name}`), h("input", { name: "text", required: true, placeholder: "yes, no, a number, JSON or text" })), p(h("button", { class: "main" }, "Send")));
 
 function end(run, verb) {
   const says = verb === "stop" ? "Nothing new starts, and running tasks come to their end." : "Running tasks are killed.";
-  confirmed(`${capital(verb)} ${run.name}?`, [h("p", {}, says), command(`meshflow ${verb} ${short(run)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${capital(verb)} the run`);
+  confirmed(`${capital(verb)} ${run.name}?`, [p(says), command(`meshflow ${verb} ${short(run)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${capital(verb)} the run`);
 }
 
 async function retry(run) {
   confirmed(`Retry ${run.name}`, soft("Looking at what would run again…"));
   try {
     const plan = await ask(`runs/${run.id}/retry`, { dry_run: true }), again = plan.again;
-    if (dialog.open) confirmed(`Retry ${run.name}?`, [h("p", {}, `To run again: ${counted(again.length, "task")}. To keep: ${counted(plan.kept, "result")}.`), plan.note ? soft(plan.note) : null, h("ul", {}, again.slice(0, 12).map(each => h("li", {}, `${each.task}: ${each.reason}`))), again.length > 12 ? soft(`and ${again.length - 12} more`) : null, command(`meshflow retry ${short(run)}`)],
+    if (dialog.open) confirmed(`Retry ${run.name}?`, [p(`To run again: ${counted(again.length, "task")}. To keep: ${counted(plan.kept, "result")}.`), plan.note ? soft(plan.note) : null, h("ul", {}, again.slice(0, 12).map(each => h("li", {}, `${each.task}: ${each.reason}`))), again.length > 12 ? soft(`and ${again.length - 12} more`) : null, command(`meshflow retry ${short(run)}`)],
       async () => go(`/runs/${(await ask(`runs/${run.id}/retry`, {})).id}`), "Run them again");
-  } catch (error) { if (dialog.open) confirmed(`${run.name} cannot be retried`, h("p", {}, error.message)); }
+  } catch (error) { if (dialog.open) confirmed(`${run.name} cannot be retried`, p(error.message)); }
 }
 
 // --- going from place to place ---
@@ -642,7 +653,7 @@ async function look() {
   const late = setTimeout(() => { if (own === turn && isOther) { shownHash = ""; main.replaceChildren(h("p", { class: "empty" }, "One moment…")); } }, 400);
   let content, problem;
   try { content = await places[place](names.slice(1).map(decodeURIComponent), new URLSearchParams(hash.split("?")[1])); }
-  catch (error) { problem = error; content = h("div", { class: "sheet empty" }, h("h1", {}, error.message), error.hint ? h("p", {}, error.hint) : null); }
+  catch (error) { problem = error; content = h("div", { class: "sheet empty" }, h("h1", {}, error.message), error.hint ? p(error.hint) : null); }
   clearTimeout(late);
   if (own !== turn) return;
   // Times grow older, and nodes come and go, without any news.
@@ -735,6 +746,6 @@ window.addEventListener("resize", () => {
 if (location.search.includes("token=")) history.replaceState(null, "", location.pathname + location.hash);  // A cookie has it now.
 refresh();
 if (kept) {
-  document.querySelector("header nav").replaceChildren(h("span", { class: "soft" }, "Report of ", when(kept.at), `, by version ${kept.version}`));
+  document.querySelector("header nav").replaceChildren(muted("Report of ", when(kept.at), `, by version ${kept.version}`));
   document.querySelector(".brand").href = `#/runs/${kept.run}`;
 } else { listen(); document.addEventListener("visibilitychange", listen); }

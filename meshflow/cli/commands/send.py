@@ -1,0 +1,54 @@
+"""`meshflow send`: delivers a value to a run that waits for it."""
+
+import click
+
+from meshflow.cli.base import (
+    command,
+    echo,
+    hint,
+    load_config,
+    mesh_options,
+    named_runs,
+    output_option,
+)
+from meshflow.cli.completion import runs
+from meshflow.cli.output import print_json
+from meshflow.client.documents import document
+from meshflow.views.references import Ambiguous
+
+
+@command("send")
+@click.argument("reference", metavar="RUN", shell_complete=runs)
+@click.argument("name")
+@click.argument("value")
+@click.option("--force", is_flag=True, help="Send the value although NAME looks misspelt.")
+@output_option
+@mesh_options
+def send(reference: str, name: str, value: str, force: bool, output: str) -> None:
+    """Send VALUE to the next `wait_for(NAME)` of a run. A value that comes early is kept.
+
+    RUN is an id, the beginning of one, @last, or the name of a workflow with one open run. VALUE is yes, no, a number,
+    JSON, or else a text.
+    """
+    from meshflow.client.client import Client
+    from meshflow.models.sent_values import TypedText
+    from meshflow.session.runs.sending import send_value
+
+    if value.startswith("--"):
+        raise click.UsageError(f"there is no option {value}; to send this text, write '\"{value}\"'")
+    with Client(load_config(), offline=True) as client:
+        record, *others = named_runs(client, reference)
+        if others:
+            raise Ambiguous(f"{reference!r} has {1 + len(others)} open runs; give the id of one: meshflow runs")
+        delivery = send_value(client.handle(record), name, TypedText(value), force=force)
+        if client.mesh.is_offline and not record.foreground:
+            hint("note: no node is up; the run gets the value when a node starts")
+    if output == "json":
+        print_json(document("delivery", record.run, name=name, value=delivery.value, warning=delivery.warning or None))
+        return
+    echo(f"{record.run}  {record.name}  {name} = {delivery.value!r:.200}")
+    if delivery.warning:
+        hint(f"warning: {delivery.warning}")
+
+
+send.context_settings = {**send.context_settings, "ignore_unknown_options": True}  # VALUE may be a negative number.

@@ -1,0 +1,144 @@
+"""The tasks of one dag run that wait for a sent value (state AWAITING).
+
+Invariants:
+1. The beginning and the end of each wait are in the log. So a new owner keeps the deadline, and gives no value twice.
+2. The waits for one name get the values of that name in the order in which the waits have begun.
+3. A wait gets a value that was sent before its deadline, however late the owner reads the inbox, and no later value.
+"""
+
+import heapq
+import math
+import shlex
+from collections import deque
+from collections.abc import Iterator, Sequence
+
+from meshflow.core.owner.task_states import AWAITING, TaskStates
+from meshflow.core.owner.wait_contexts import WaitContexts
+from meshflow.core.run.dagrun import DagRun
+from meshflow.ids import RunId, workflow_of
+from meshflow.protocol.inbox import ValueWait, inbox_of
+from meshflow.protocol.records import Batch, Noted
+from meshflow.protocol.requests import ReadLog
+from meshflow.protocol.structs import replace
+
+
+class ValueWaits:
+    """Pairs waiting tasks with values. A task that has left the state AWAITING is skipped when its turn comes."""
+
+    def __init__(self, run: RunId, fold: DagRun, states: TaskStates) -> None:
+        self.wants_read = False
+        """Whether the inbox may have new values."""
+        self._run, self._fold, self._states = run, fold, states
+        self._new: dict[int, None] = {}
+        self._waiting: dict[str, list[tuple[float, int]]] = {}
+        """For each name, a heap of the beginnings of waits with their tasks."""
+        self._deadlines: list[tuple[float, int]] = []
+        self._values: dict[str, deque[Batch]] = {}
+        self._changed: dict[str, None] = {}
+        """The names with new waits or values."""
+        self._used = {wait.seq: None for wait in fold.value_waits.values()}
+        self._contexts = WaitContexts(fold)
+        self._repeated: dict[str, Batch] = {}
+        """The values that a retry has brought along, by their contexts. They come first in the inbox."""
+        self._unchecked: list[int] = []
+        """The waits that were not looked up among these."""
+        self._next_seq = 0
+        self._reading_since: float | None = None
+        self._read_at = -math.inf
+        """All values that were sent before this time are known."""
+        self._wall_offset_s = 0.0
+
+    def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
+        """Those of these ready tasks that must wait for a value."""
+        shapes, waits = self._fold.tasks.shapes, self._fold.value_waits
+        held = {task: None for task in tasks if shapes[task].wait_name and not (task in waits and waits[task].is_over)}
+        self._new |= held
+        return held
+
+    def is_holding(self, task: int) -> bool:
+        """Whether a value would release the task."""
+        waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
+        return task in self._new or any(task == each for _, each in waiting)
+
+    def entries(self, now: float, wall_offset_s: float) -> Iterator[Noted]:
+        """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
+        self._wall_offset_s = wall_offset_s
+        new, self._new = self._new, {}
+        for task in self._states.select(new, AWAITING):
+            if task not in self._fold.value_waits:
+                yield self._beginning(task, now + wall_offset_s)
+            self._enqueue(task, self._fold.value_waits[task])
+        if self._values or self._read_at > -math.inf:
+            yield from self._repeat_values()
+        while self._changed:
+            name, _ = self._changed.popitem()
+            waiting, values = self._waiting.get(name), self._values.get(name)
+            while waiting and values:
+                if self._is_waiting(task := heapq.heappop(waiting)[1]):
+                    until = self._fold.value_waits[task].until
+                    is_late = until is not None and until < min(values[0].at, now + wall_offset_s)
+                    yield self._end(task, None if is_late else values.popleft())
+        while self._deadlines and (not self._is_waiting(self._deadlines[0][1]) or self._timeout_at() <= self._read_at):
+            if self._is_waiting(task := heapq.heappop(self._deadlines)[1]):
+                yield self._end(task, None)
+
+    def _repeat_values(self) -> Iterator[Noted]:
+        tasks, self._unchecked = self._unchecked, []
+        for task in filter(self._is_waiting, tasks):
+            if (batch := self._repeated.pop(self._fold.value_waits[task].context, None)) is not None:
+                yield self._end(task, batch)
+
+    def _is_waiting(self, task: int) -> bool:
+        return self._states.codes[task] == AWAITING and not self._fold.value_waits[task].is_over
+
+    def _beginning(self, task: int, wall_at: float) -> Noted:
+        shape = self._fold.tasks.shapes[task]
+        command = f"meshflow send {workflow_of(self._run)} {shlex.quote(shape.wait_name)} VALUE"
+        until = None if shape.wait_s is None else wall_at + shape.wait_s
+        wait = ValueWait(shape.wait_name, wall_at, until, command, context=self._contexts.of(task))
+        return Noted(f"waits for a value; to send it: {command}", task, wait=wait)
+
+    def _enqueue(self, task: int, wait: ValueWait) -> None:
+        heapq.heappush(self._waiting.setdefault(wait.name, []), (wait.since, task))
+        self._unchecked.append(task)
+        if wait.until is not None:
+            heapq.heappush(self._deadlines, (wait.until, task))
+        self._changed[wait.name], self.wants_read = None, True
+
+    def _end(self, task: int, batch: Batch | None) -> Noted:
+        seq, value = (-1, None) if batch is None else (batch.seq, batch.sent_value)
+        wait = replace(self._fold.value_waits[task], is_over=True, value=value, seq=seq)
+        return Noted("its timeout has passed" if value is None else "its value has arrived", task, wait=wait)
+
+    def _timeout_at(self) -> float:
+        return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf
+
+    # --- the inbox ---
+
+    def request(self, now: float) -> ReadLog | None:
+        """The read of the inbox that is due, if any. Its answer must go to `note_read`."""
+        if self._reading_since is not None or not (self.wants_read or now >= self._timeout_at()):
+            return None
+        self._reading_since, self.wants_read = now, False
+        return ReadLog(inbox_of(self._run), self._next_seq)
+
+    def note_read(self, batches: Sequence[Batch]) -> None:
+        """Take the answer of the store. Only an empty answer shows that the inbox has no further value."""
+        if not batches and self._reading_since is not None:
+            self._read_at = self._reading_since
+        self._reading_since = None
+        for batch in batches:
+            self._next_seq, self.wants_read = batch.seq + 1, True
+            if batch.seq in self._used or (value := batch.sent_value) is None:
+                continue
+            if value.context:
+                self._repeated[value.context] = batch
+            else:
+                self._values.setdefault(value.name, deque()).append(batch)
+                self._changed[value.name] = None
+
+    def deadline(self) -> float:
+        """When `entries` and `request` are next due without any input."""
+        if self._new:
+            return 0.0
+        return self._timeout_at() if self._reading_since is None else math.inf

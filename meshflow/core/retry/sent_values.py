@@ -1,0 +1,68 @@
+"""Decides which of the values that were sent to a run still count in its retry.
+
+A person may have judged any result that existed when the value was sent. A wait with `after=` names these results, and
+runs again with them like every task. For other values, all earlier results must be kept. The value of a wait
+that a task has called is offered again, to a wait with the same context (`core/owner/wait_contexts.py`).
+"""
+
+import math
+from collections.abc import Collection, Sequence
+
+from meshflow.core.retry.selection import OldDag
+from meshflow.protocol.records import Batch, Noted, State
+from meshflow.protocol.structs import replace
+
+ASKED_AGAIN = "a result from before its value is made again"
+
+
+def _position(dag: OldDag, task: int) -> float:
+    """The place of the result of a task in the log; infinite if the task has no result."""
+    end = dag.history.keepable_end(task)
+    return end.position if end is not None and end.state is State.COMPLETED else math.inf
+
+
+def _first_discarded(dag: OldDag) -> float:
+    """The position of the first result that the retry does not keep."""
+    return min(
+        (_position(dag, task) for task in range(len(dag.history.table.tasks)) if not dag.keeps(task)), default=math.inf
+    )
+
+
+def outdated_waits(dag: OldDag) -> list[int]:
+    """The kept waits without parents whose values may refer to a result that is made again."""
+    if not any(shape.wait_name for shape in dag.old_spec.kinds):
+        return []
+    children, first = {edge.child: None for edge in dag.old_spec.edges}, _first_discarded(dag)
+    waits = [task for task, spec in enumerate(dag.old_spec.tasks) if spec.wait_name and task not in children]
+    return [task for task in waits if dag.keeps(task) and _position(dag, task) > first]
+
+
+def unused_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> tuple[list[Batch], list[str]]:
+    """The values that no task has got and that the new run gets, and a sentence for each name of the dropped ones."""
+    tasks = [task for dag in dags for task in dag.history.table.tasks] if inbox else []
+    used = {task.wait.seq: None for task in tasks if task.wait and task.state in (State.COMPLETED, State.FAILED)}
+    unused = [batch for batch in inbox if batch.seq not in used and batch.sent_value and not batch.sent_value.context]
+    if not unused or all(_first_discarded(dag) == math.inf for dag in dags):
+        return unused, []
+    names = {batch.sent_value.name: None for batch in unused if batch.sent_value}
+    return [], [f"The unused value for {name!r} is dropped, because results change; send it again." for name in names]
+
+
+def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Batch]:
+    """The values that called waits have got in this run or before, with their contexts. A context lacks the results of
+    the dag's own tasks, so there are no values if one of these is made again."""
+    contexts = {batch.sent_value.context: batch.seq for batch in inbox if batch.sent_value}
+    for dag in dags if inbox else ():
+        callers = {task.caller: None for task in dag.history.table.tasks}
+        parents = {edge.parent: None for edge in dag.old_spec.edges}
+        for number, task in enumerate(dag.history.table.tasks):
+            is_input = task.caller is None and (number not in callers or dag.history.place(number)[0] in parents)
+            if is_input and _position(dag, number) < math.inf and not dag.keeps(number):
+                return []
+            if task.wait and task.state is State.COMPLETED:
+                contexts[task.wait.context] = task.wait.seq
+    return [
+        replace(inbox[seq], entries=(Noted("", sent=replace(value, context=context)),))
+        for context, seq in contexts.items()
+        if context and (value := inbox[seq].sent_value)
+    ]

@@ -1,0 +1,41 @@
+"""The values that are sent to a run, and the tasks that wait for them (`docs/internals/waiting.md`)."""
+
+from meshflow.ids import RunId, dag_run_id, workflow_of
+from meshflow.protocol.structs import Struct
+
+WAIT_WORD = "/wait "
+"""In `forced` of a job, before the ended `ValueWait` of its task as JSON."""
+
+
+class SentValue(Struct, tag=175):
+    """A value for the tasks that wait for `name`."""
+
+    name: str
+    text: str
+    is_json: bool
+    """False: the text is as a person has typed it."""
+    context: str = ""
+    """In a retry, for a value that a called wait has got before: only a wait with this context gets it."""
+
+
+class ValueWait(Struct, tag=176):
+    """The wait of one task. Times are wall clock."""
+
+    name: str
+    since: float
+    until: float | None
+    command: str
+    """The command that sends the value."""
+    is_over: bool = False
+    value: SentValue | None = None
+    """None in a wait that is over: the time has run out."""
+    seq: int = -1
+    """The position of the value in the inbox."""
+    context: str = ""
+    """Of a wait that a task has called (`core/owner/wait_contexts.py`)."""
+
+
+def inbox_of(run: RunId) -> RunId:
+    """The log with the values that were sent to a workflow run, one in each batch. No dag run has this id, because the
+    name of a dag run ends with a number."""
+    return dag_run_id(workflow_of(run), "inbox")
