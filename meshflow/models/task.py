@@ -148,6 +148,8 @@ class BaseTask:
     """Whether its code may call tasks (`calling.py`)."""
     _defaults = b""
     """The pickled defaults of its workflow function, for the tasks that it calls."""
+    _given_to_callees = ""
+    """A digest of the default volume and the environments of the tasks that it may call."""
     _is_wait = False
     _wait_name = _wait_type = ""
     _wait_s: float | None = None

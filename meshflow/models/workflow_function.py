@@ -38,6 +38,8 @@ T = TypeVar("T")
 
 _KEYWORD_KINDS = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
+_OTHER_STARTS = frozenset(("start_dag", "Client", "shared_client"))
+
 ScriptState = tuple[Mapping[str, str], Mapping[str, object]]
 """The environment variables that a script has set, and its settings and seeds."""
 
@@ -112,8 +114,8 @@ class WorkflowFunction(Generic[P]):
         return wiring.dag(self.queue, as_one_result(wiring, returned))
 
     def parts(self) -> "list[WorkflowFunction[...]]":
-        """The other workflow functions that it names, itself or in functions of its module. This is known before it is
-        called, because their parameters are not those of the workflow."""
+        """The other workflow functions that it names, itself, in functions of its module or in its tasks. This is known
+        before it is called, because their parameters are not those of the workflow."""
         found, seen = [], {id(self)}
         referenced = [*_referenced_values(self.function)]
         for each in referenced:
@@ -125,6 +127,8 @@ class WorkflowFunction(Generic[P]):
                 referenced += _referenced_values(each.function)
             elif isinstance(each, FunctionType) and each.__globals__ is self.function.__globals__:
                 referenced += _referenced_values(each)
+            elif (function := _calling_function(each)) is not None:
+                referenced += _referenced_values(function)
             elif isinstance(each, partial):
                 referenced.append(each.func)
             elif type(each) in (list, tuple, dict):
@@ -190,6 +194,14 @@ def _checked_defaults(name: str, defaults: Mapping[str, Any]) -> Mapping[str, An
     environment = read_options(f"workflow {name!r}", named).get("environment")
     BaseTask(name, **{option: value for option, value in named.items() if option in names_for(For.TASKS)})
     return {**named, "environment": OfWorkflow(environment)} if environment else named
+
+
+def _calling_function(value: object) -> FunctionType | None:
+    """The function of a `@task`, unless it names workflows to start them in another way than by a call."""
+    function = vars(value).get("function") if hasattr(type(value), "_examples") else None
+    if not isinstance(function, FunctionType) or byte_code.mentions(function.__code__, _OTHER_STARTS):
+        return None
+    return function
 
 
 def _referenced_values(function: Any) -> Iterator[Any]:

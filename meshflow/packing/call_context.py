@@ -1,7 +1,19 @@
 """What a submission leaves in its bundles, so that a task can pack the tasks that it calls as the submission would."""
 
+import os
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from meshflow.fingerprints.digest import digest_of
+from meshflow.models.dag import Dag
+from meshflow.models.task import BaseTask
+from meshflow.models.wiring import load_defaults
+from meshflow.packing.environments import Environments
 from meshflow.protocol.environment import Environment
 from meshflow.protocol.structs import Struct, field, msgspec
+
+if TYPE_CHECKING:
+    from meshflow.models.workflow import Workflow
 
 
 class CallContext(Struct):
@@ -10,7 +22,7 @@ class CallContext(Struct):
     digests: dict[bytes, str] = field(default_factory=dict)
     """`Fingerprints.context_digests`."""
     project: bytes = b""
-    """The project folder; empty: no task is known to call a step."""
+    """The project folder; empty: no task is known to call tasks."""
     environment: str = ""
     """The environment that was named for the whole run."""
     locks: tuple[tuple[str, bool, Environment], ...] = ()
@@ -24,3 +36,30 @@ class CallContext(Struct):
 def call_context_of(encoded: bytes) -> CallContext:
     """The opposite of `CallContext.encoded`."""
     return msgspec.msgpack.decode(encoded, type=CallContext) if encoded else CallContext()
+
+
+def prepare_calls(
+    workflow: "Workflow", dags: Sequence[Dag], declared: Environments
+) -> tuple[list[BaseTask], CallContext]:
+    """Examples of the tasks that the tasks of the dags may call (`tasks/callees.py`), and the context for these calls.
+
+    Raises:
+        UsageError: the environment of such a task cannot be locked.
+    """
+    from meshflow.sources import program  # Task processes do not need these.
+    from meshflow.sources.project import project_folder
+
+    callers: list[Any] = [task for dag in dags for task in dag.tasks if task._may_call]
+    project = project_folder(next(iter(workflow.functions), None)) if callers else ""
+    groups = callers[0]._find_callees(callers, project) if callers else []
+    if not (callees := [callee for _, own in groups for callee in own]):
+        return [], CallContext(environment=declared.of_run)
+    setting_of = declared.settings_of(callees, program.folder_of(str(workflow.script.path) if workflow.script else ""))
+    for tasks, own in groups:
+        # The fingerprint of a caller has the code of its callees, but not what they get from the submission.
+        given = [load_defaults(tasks[0]._defaults).get("volume"), *(setting_of(each).digest for each in own)]
+        for task in tasks if any(given) else ():
+            task._given_to_callees = digest_of([*filter(None, given)])
+    used = [setting_of(each).environment for each in callees]
+    locks = tuple([(*key, lock) for key, lock in declared.locks.items() if lock in used])
+    return callees, CallContext({}, os.fsencode(project), declared.of_run, locks)

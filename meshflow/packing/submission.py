@@ -31,7 +31,7 @@ from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments, resolve_arguments
 from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
-from meshflow.packing.call_context import CallContext
+from meshflow.packing.call_context import CallContext, prepare_calls
 from meshflow.packing.environments import Environments, Setting
 from meshflow.packing.folder_uses import FolderUse, folder_uses
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
@@ -179,7 +179,7 @@ def pack(
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
-        callees = _callees(workflow, [*dags.values()])
+        callees, call_context = prepare_calls(workflow, [*dags.values()], declared)
         code = _complete(workflow, [*dags.values()], callees, workflow.parameters.document(given), code, warm)
         uses = dict.fromkeys(folder_uses(callees))
         if program_code is not None:
@@ -188,7 +188,7 @@ def pack(
         functions = workflow.functions if script is None else ()
         define = partial(_definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code)
         define = partial(define, folder=base_folder, software=software, functions=functions, uses=uses)
-        define = partial(define, call_context=_call_context(workflow, callees, declared, code))
+        define = partial(define, call_context=call_context)
         with run_data.collected(data):
             definitions = {name: define(dag) for name, dag in dags.items()}
 
@@ -203,29 +203,6 @@ def pack(
     source = code.snapshot, code.script, recipe, code.origin, import_context
     queues = tuple(dict.fromkeys(each.queue for each in callees))
     return Submission(spec, definitions, native, False, queues, *source, shared, data.blobs, repickle, declared, uses)
-
-
-def _callees(workflow: Workflow, dags: Sequence[Dag]) -> list[BaseTask]:
-    """Examples of the tasks that the tasks of the dags may call (`tasks/callees.py`)."""
-    callers: list[Any] = [task for dag in dags for task in dag.tasks if task._may_call]
-    return [*callers[0]._find_callees(callers, _project(workflow))] if callers else []
-
-
-def _project(workflow: Workflow) -> str:
-    from meshflow.sources.project import project_folder  # Dags of other tasks do not need it.
-
-    return project_folder(next(iter(workflow.functions), None))
-
-
-def _call_context(
-    workflow: Workflow, callees: Sequence[BaseTask], declared: Environments, code: CodeSource
-) -> CallContext:
-    if not callees:
-        return CallContext(environment=declared.of_run)
-    setting_of = declared.settings_of(callees, program.folder_of(code.script))
-    used = [setting_of(each).environment for each in callees]
-    locks = tuple([(*key, lock) for key, lock in declared.locks.items() if lock in used])
-    return CallContext({}, os.fsencode(_project(workflow)), declared.of_run, locks)
 
 
 def _complete(

@@ -1,13 +1,15 @@
 """At a submission: finds the tasks and steps that the functions of tasks refer to, and so may call.
 
 Only the submitter can lock their environments, send their scripts and bind their folders. Each *callee* is an example
-of a call, which is never run. One too many does no harm.
+of a call, which is never run.
 """
 
 import ast
+import dis
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
+from itertools import pairwise
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -20,21 +22,20 @@ _MAX_ITEMS = 256
 """Larger containers are data."""
 
 
-def find_callees(tasks: Iterable[BaseTask], project: str) -> list[BaseTask]:
-    """The callees of these tasks. Of the calls of one function, the last stands for all."""
-    callers: Iterable[Any] = {
-        (id(vars(each)["_function"]), each._defaults): each for each in tasks if each._may_call
-    }.values()
-    found: list[BaseTask] = []
-    seen: dict[bytes, dict[int, object]] = {}
-    for caller in callers:
-        roots = [caller._function, caller._arguments, caller._keywords]
-        found += _search(roots, caller._defaults, project, seen.setdefault(caller._defaults, {}))
-    return found
+def find_callees(tasks: Iterable[BaseTask], project: str) -> list[tuple[list[BaseTask], list[BaseTask]]]:
+    """The tasks that have callees, grouped by their function, with these callees. Only the arguments of the last task
+    of a group are searched."""
+    groups: dict[object, list[Any]] = {}
+    for task in tasks:
+        groups.setdefault((id(vars(task)["_function"]), task._defaults), []).append(task)
+    found = [(callers, _search(callers[-1], project)) for callers in groups.values()]
+    return [(callers, callees) for callers, callees in found if callees]
 
 
-def _search(roots: list[object], defaults: bytes, project: str, seen: dict[int, object]) -> list[BaseTask]:
+def _search(caller: Any, project: str) -> list[BaseTask]:
+    roots, defaults = [caller._function, caller._arguments, caller._keywords], caller._defaults
     found: list[BaseTask] = []
+    seen: dict[int, object] = {}
     functions: list[FunctionType] = []
     worklist: list[tuple[Any, Mapping[str, Any]]] = [(each, {}) for each in roots]
     for value, inner in worklist:
@@ -81,10 +82,27 @@ def _parts_of(value: Any) -> Iterable[object]:
 
 def _used_by(function: FunctionType) -> Iterator[object]:
     yield from captured_values(function)
-    yield from (table[name] for table, name in user_code.used_globals(function))
     names = [name for code in byte_code.nested(function.__code__) for name in code.co_names]
+    for table, name in user_code.used_globals(function):
+        value = table[name]
+        if _examples_of(value) is None or _may_be_called(value, name, function):
+            yield value
+        else:
+            yield vars(value).get("function")
     for module in filter(user_code.is_own, filter(None, map(sys.modules.get, names))):  # It is imported inside.
         yield from map(vars(module).get, names)
+
+
+def _may_be_called(value: object, name: str, function: FunctionType) -> bool:
+    """A function may also use the code of a task in its own process: `fit.function(x)`, `ShellTask(...).run(...)`."""
+    pairs = [pair for code in byte_code.nested(function.__code__) for pair in pairwise(dis.get_instructions(code))]
+    if isinstance(value, type):
+        return not any(first.opname.startswith("CALL") and _is_own_use(second) for first, second in pairs)
+    return not all(_is_own_use(second) for first, second in pairs if first.argval == name)
+
+
+def _is_own_use(instruction: dis.Instruction) -> bool:
+    return instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and instruction.argval in ("function", "name", "run")
 
 
 def _with_literal_options(function: FunctionType) -> Iterator[BaseTask]:

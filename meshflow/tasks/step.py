@@ -271,7 +271,11 @@ class Step(StagedStep):
     @staticmethod
     def _example_of_class(wiring: Wiring) -> list[BaseTask]:
         """The example for a step that is only made inside a task, and may use the files of the workflow."""
-        return Step("step", outputs=["meshflow-example"])._examples(wiring)
+        from meshflow.tasks.default_volume import project_volume
+
+        step = Step("step")._copy_for(wiring)
+        step._arguments = (step.volume or project_volume(wiring.function),)  # It is not known to need the folder.
+        return [step]
 
     @property
     def _lacks_volume(self) -> bool:

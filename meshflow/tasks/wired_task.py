@@ -25,7 +25,7 @@ class WiredTask(BaseTask):
         return named_folders(getattr(self, "_function", None), [*self._arguments, *self._keywords.values()])
 
     @staticmethod
-    def _find_callees(tasks: Sequence[BaseTask], project: str) -> list[BaseTask]:
+    def _find_callees(tasks: Sequence[BaseTask], project: str) -> list[tuple[list[BaseTask], list[BaseTask]]]:
         from meshflow.tasks.callees import find_callees  # Task processes do not need it.
 
         return find_callees(tasks, project)

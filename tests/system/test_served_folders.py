@@ -102,6 +102,22 @@ def test_neither_a_copy_nor_an_empty_folder_is_taken_for_the_project(pipeline):
     assert "nothing to do" in pipeline.meshflow("run", "./flow.py", "--temporary")
 
 
+def test_the_steps_that_a_task_calls_get_the_folder_the_scripts_and_the_defaults(project):
+    flow = """
+count = ShellTask("count", "sh count.sh < raw/$s > out/$s", inputs=["raw/$s"], queue="far", outputs=["out/$s"])
+@task
+def caller():
+    counted = count.map(find_files("raw/$s"))
+    ShellTask("merge", "cat out/* > all", inputs=["out/"], queue="far", outputs=["all"])(after=counted)
+@workflow(env={"UNIT": "lines"})
+def flow():
+    caller.options(queue="other")()
+"""
+    project.write({"flow.py": flow, "count.sh": "echo $(wc -l) $UNIT", "raw/a": "1\n", "raw/b": "1\n2\n"})
+    project.submit()
+    assert project.files()["all"] == "1 lines\n2 lines\n"
+
+
 def test_an_input_crosses_to_a_host_once(project):
     flow = """
 count = ShellTask("count", "wc -c < big > $n", inputs=["big"], outputs=["$n"], queue="other")

@@ -560,7 +560,8 @@ class Worker:
         slots = 0 if self.bookings.lacks_slots else max(0, self.settings.slots - self.bookings.kept_slots)
         most = self._pace.prefetch(slots)
         stuck_count = self._held.stuck_count(now - self.settings.stale_s / self._share) if most else 0
-        most = self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most
+        if stuck_count:  # Tasks that wait for others are old too, but have no slot. Many would bring further ones.
+            most = self._pace.prefetch(max(0, slots - stuck_count + min(self._signals.lent_count, stuck_count, slots)))
         return max(most, self._least_ahead(slots, now))
 
     def _least_ahead(self, slots: int, now: float) -> int:

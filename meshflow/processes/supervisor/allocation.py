@@ -141,6 +141,7 @@ class Allocator:
         if (
             len(own) != 1
             or own[0].is_ending
+            or _is_calling(own[0])
             or len(own[0].assignments) > _MAX_QUEUED
             or not self._pool.is_costly(own[0])
         ):
@@ -185,9 +186,13 @@ class Allocator:
         for process in self.busy.values():
             if process.run != run or process.is_ending or self._pool.is_expired(process):
                 continue
-            if len(process.assignments) < count:
+            if len(process.assignments) < count and not _is_calling(process):
                 next_process, count = process, len(process.assignments)
         return next_process
+
+
+def _is_calling(process: TaskProcess) -> bool:
+    return bool(process.assignments) and process.assignments[0].is_calling
 
 
 class Shortage:

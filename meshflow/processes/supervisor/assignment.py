@@ -45,6 +45,8 @@ class Assignment(Struct, frozen=False, eq=False):
     """Whether its run was paused, so that the tasks that have not started go back to their owner."""
     death_count: int = 0
     """The number of processes that died when this was their next job, but had not started."""
+    is_calling: bool = False
+    """Whether it has called tasks. No job waits behind it in its process, because it may wait for that job."""
     started_at: float = 0.0
     """The start time on the clock of the event loop; 0 while it waits."""
     wall_started_at: float = 0.0

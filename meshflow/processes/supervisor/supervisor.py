@@ -55,6 +55,7 @@ from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, P
 from meshflow.protocol.resources import MEMORY, amounts_of
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
+from meshflow.protocol.task_calls import CALL
 from meshflow.system.error_analysis import classify_error, exit_error, with_error_output
 from meshflow.system.memory_file import MemoryFile
 
@@ -488,6 +489,7 @@ class Supervisor:
                 if not isinstance(arguments, dict):
                     raise PeerError(f"the arguments of signal {action!r} are no dict")
                 if head is not None and number == head.number:
+                    head.is_calling |= action == CALL
                     self._events.signal(head.attempt, call, action, arguments, data)
             case StoreCall(number, call, encoded):
                 request = wire.decode(TaskRequest, encoded)
