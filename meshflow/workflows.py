@@ -146,6 +146,9 @@ def _jobs_of(
     queues = {attempt.run: _task_queues(client, attempt.run) for attempt, _, _ in status.running}
     for attempt, name, _ in status.running:
         of_dag = queues[attempt.run]
+        if of_dag and name not in of_dag and name.rpartition("[")[0] not in of_dag:  # Only the log has called tasks.
+            dags = client.run(workflow_of(attempt.run)).view().dags.values()
+            of_dag.update({task.name: task.queue for dag in dags if dag.run == attempt.run for task in dag.tasks})
         queue = of_dag.get(name) or of_dag.get(name.rpartition("[")[0], "")  # an instance of a mapped task
         yield JobStats(
             name=name,

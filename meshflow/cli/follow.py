@@ -14,7 +14,6 @@ from meshflow.cli.output import print_json
 from meshflow.cli.progress import Progress
 from meshflow.client.documents import event_document, line_document, run_document
 from meshflow.client.exit_codes import exit_code_for_state
-from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of
@@ -138,7 +137,7 @@ def _show_end(client: "Client", run: "RunHandle", output: str) -> None:
 
 
 def _list_outputs(run: "RunHandle", view: "RunView") -> None:
-    kinds = (kind for dag in view.dags.values() if dag.spec for kind in Tasks.of(dag.spec.tasks).kinds())
+    kinds = (kind for dag in view.dags.values() for kind in dag.kinds())
     if (run.record.has_parts or any(kind.has_files for kind in kinds)) and not work_of(view).is_needless:
         from meshflow.cli.run_result import list_files  # Other runs are spared its imports.
 

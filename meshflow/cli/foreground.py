@@ -54,13 +54,23 @@ def private_client(mesh: "PrivateMesh", config: "Config", timeout_s: float | Non
     return client
 
 
-def needs_check(client: Client, submission: "Submission", part: "Part") -> Check | None:
+def needs_check(client: Client, submission: "Submission", part: "Part") -> Check:
     """The check for tasks that need what the private node lacks. Raises as `LoneNode`."""
-    if not submission.has_needs:
-        return None
-    from meshflow.cli.lone_node import LoneNode
+    checks: dict[str, Check] = {}
+    if submission.has_needs:
+        from meshflow.cli.lone_node import LoneNode
 
-    return LoneNode(client.mesh, submission, part).check
+        checks["needs"] = LoneNode(client.mesh, submission, part).check
+
+    def check(view: "RunView") -> None:
+        if "calls" not in checks and any(dag.called for dag in view.dags.values()):
+            from meshflow.cli.stuck_calls import StuckCalls
+
+            checks["calls"] = StuckCalls(client.mesh).check
+        for each in checks.values():
+            each(view)
+
+    return check
 
 
 def follow_here(

@@ -20,7 +20,9 @@ from meshflow.cli.output import colored, one_line, seconds
 from meshflow.cli.results import list_names
 from meshflow.core.reasons import Reason, sentences
 from meshflow.core.run import notes
+from meshflow.core.run.counts import is_done_call
 from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.records import State
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs import fit_check
@@ -159,12 +161,23 @@ class Progress:
             return
         if event.word != "noted":
             self._release(key)
+        if event.word == "failed" and self._is_called(event):  # If the caller fails too, it shows the traceback.
+            remark = "" if event.retry else "; its caller gets the error"
+            self._add(f"{self._task(event)} {self._outcome(event)}{remark}{count}", now)
+            return
         self._add(f"{self._task(event)} {self._outcome(event)}{count}", now)
         if (traceback := event_outcome(event).details) and traceback not in self._traced:
             self._flush()
             echo(traceback, file=self._err)
             self._line_count += traceback.count("\n") + 1
             self._traced[traceback] = self._line_count
+
+    def _is_called(self, event: JobEvent) -> bool:
+        called = self._view.dags[event.dag].local_names
+        return event.name in called or event.name.rpartition("[")[0] in called
+
+    def _is_done_call(self, event: JobEvent) -> bool:
+        return self._is_called(event) and is_done_call(State(event.word), event_outcome(event).cause)
 
     def _release(self, key: tuple[str, str]) -> None:
         """Print the start of this task, if it is held back."""
@@ -181,6 +194,8 @@ class Progress:
         ]
         for each in events:
             self._held.pop((each.dag, each.name), None)
+            if self._is_done_call(each) and not self._shapes.find(each.dag, each.name)[0].is_builtin:
+                self._done.add((each.dag, each.name))
         if names:
             self._add(f"{list_names(names, _MAX_NAMED)} {cause}", now)
 
@@ -275,7 +290,11 @@ class Progress:
         """The number of tasks that are done up to this event. The view may contain later ones."""
         if event.word == "noted" or event.retry or event.instances:
             return ""
-        if event.word in ("succeeded", "skipped") or (event.word == "stopped" and event.duration is not None):
+        if (
+            event.word in ("succeeded", "skipped")
+            or (event.word == "stopped" and event.duration is not None)
+            or self._is_done_call(event)
+        ):
             self._done.add((event.dag, event.name))
         if event.dag not in self._reused:
             self._reused[event.dag] = reused_work(self._view)

@@ -189,6 +189,6 @@ def _run_cells(run: Document, reason: str) -> list[str]:
 
 def _node_cells(node: Document) -> list[str]:
     running = node["running"]
-    busy = "-" if running is None else len(running)
+    busy = "-" if running is None else node.get("busy_slots", len(running))
     tasks = ", ".join(f"{each['task']} {each.get('label') or ''}".rstrip() for each in running or ())
     return [node["name"], node["state"], f"{busy}/{node['slots']}", ",".join(node["queues"]), tasks]

@@ -181,6 +181,8 @@ def task_document(dag: "DagView", task: "TaskView") -> Document:
         "node": task.node or None,
         "attempt": task.attempt,
         "is_reused": task.is_reused,
+        "caller": None if task.caller is None else dag.tasks[task.caller].name,
+        "is_caught": task.is_caught,
         "started_at": instant(task.started_at),
         "ended_at": instant(task.ended_at),
         "duration_s": elapsed(task),

@@ -22,6 +22,7 @@ from meshflow.protocol.requests import LoadRun, Pickled
 from meshflow.session.runs.logs import read_attempts
 from meshflow.session.runs.provenance import provenance
 from meshflow.session.runs.results import pickle_of, save_requester
+from meshflow.views.call_groups import call_groups
 from meshflow.views.references import NotFound
 from meshflow.views.run import DagView, TaskView
 from meshflow.views.value_diff import ABSENT, Difference, differences
@@ -69,7 +70,7 @@ class _Task(NamedTuple):
     view: TaskView
     end: AttemptRow | None
     group: str
-    """The name of its mapped task, or its own."""
+    """The name of its mapped task or of its group of calls, or its own."""
 
 
 class _Run:
@@ -97,6 +98,8 @@ class _Run:
             self.is_observed &= dag.spec is None or dag.spec.ingredients is not None
             start = prefix + (f"{dag.name}/" if number else "")
             groups = {index: task.name for task in dag.tasks for index in task.instances or ()}
+            for calls in call_groups(dag):
+                groups |= {at: calls.title for task in calls.tasks for at in (task, *(dag.tasks[task].instances or ()))}
             for index, task in enumerate(dag.tasks):
                 end = None if record.has_parts else ends.get((dag.run, index))  # A flow returns the id of its run.
                 self.tasks[start + task.name] = _Task(dag, index, task, end, start + groups.get(index, task.name))
@@ -275,7 +278,7 @@ def _ingredients(task: _Task, counterpart: _Task) -> tuple[str, Mapping[str, str
     spec, other = task.dag.spec, counterpart.dag.spec
     assert spec is not None
     assert other is not None
-    fingerprint = spec.tasks[task.place].fingerprint
+    fingerprint = task.dag.spec_of(task.place).fingerprint
     renewed = (other.former_fingerprints or {}).get(fingerprint, fingerprint)
     return renewed.partition(OF_LISTS)[0], (spec.ingredients or {}).get(fingerprint, {})
 

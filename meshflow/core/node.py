@@ -117,6 +117,7 @@ class Node:
         """The reason why the store does not answer, according to the shell; empty while it answers."""
         self.children: tuple[int, ...] = ()
         """The process ids of the task processes, according to the shell."""
+        self.progress: tuple[tuple[Attempt, float, float], ...] = ()
         self.folder_waits: tuple[tuple[Attempt, str], ...] = ()
         self.builds: tuple[tuple[Attempt, str], ...] = ()
         self.replicas: tuple[Replica, ...] = ()
@@ -245,6 +246,7 @@ class Node:
             hindrances=self._standing.hindrances(now),
             waiting_for_permanent=self._runs.dispatcher.waiting_for_permanent,
             waits=self._runs.waits,
+            progress=self.progress,
         )
 
     # --- input ---

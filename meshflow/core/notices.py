@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from meshflow.core.reasons import Node, Reason, Run, Task, of_queue, of_run, of_tasks
+from meshflow.core.reasons import WAITING_FOR_CALLS, Node, Reason, Run, Task, of_activities, of_queue, of_run, of_tasks
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
@@ -145,8 +145,11 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
             reason, at = of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0], _moved_at(own)
             yield max(at, _queued_at(own)), f"{queue}@{at}", reason
     reason = of_run(run, nodes, now)
-    if reason.code not in _PROGRESS_CODES and not any(task.state is State.RUNNING for task in tasks):
-        yield since, key, reason.because[0] if reason.because else reason
+    if reason.code in _PROGRESS_CODES:
+        return
+    activities = [each.code for dag in run.dags.values() for each in of_activities(dag, nodes).values()]
+    if sum(task.state is State.RUNNING for task in tasks) == activities.count(WAITING_FOR_CALLS):
+        yield since, key, next((each for each in reason.because if each.code != WAITING_FOR_CALLS), reason)
 
 
 def _moved_at(tasks: Sequence[Task]) -> float:

@@ -8,7 +8,8 @@ Invariant: a run with many tasks has few reasons. Tasks that wait for the same t
 
 import math
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -18,7 +19,7 @@ from meshflow.core.run.needs import memory_option
 from meshflow.core.task_waits import UNKNOWN_WAIT, TaskWaits, Wait
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
-from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import PoolOffer
@@ -27,6 +28,8 @@ from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking, size_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.protocol.waits import Mismatch, TaskState, Waits
+
+WAITING_FOR_CALLS = "waiting_for_calls"
 
 CODES = {
     "scheduled_later": "The run starts at a later time.",
@@ -46,6 +49,7 @@ CODES = {
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",
     "upstream_pending": "Tasks before it have not ended.",
+    WAITING_FOR_CALLS: "It waits for tasks that it has called, and takes no slot meanwhile.",
     "upstream_failed": "A task before it has failed, so it did not start.",
     "skipped_by_branch": "The tasks before it chose other successors.",
     "retry_backoff": "An attempt has failed, and the next one starts after a pause.",
@@ -173,6 +177,8 @@ class Task(Protocol):
     ended_at: float | None
     next_at: float | None
     is_reused: bool
+    caller: int | None
+    is_caught: bool
     instances: range | None
     label: str
     needs: str
@@ -218,6 +224,10 @@ class Node(NamedTuple):
     """False: it is of version 0.3.0."""
     folder_waits: Mapping[str, str] = {}
     """The folders for which running tasks wait, by the names of the tasks."""
+    lending: Collection[tuple[RunId, int]] = ()
+    """The dag runs and numbers of the running tasks that wait for other work."""
+    progress: Mapping[tuple[RunId, int], tuple[float, float]] = {}
+    """Done and total (0: unknown) of the running tasks that report these."""
 
     @property
     def busy_slots(self) -> int:
@@ -260,7 +270,9 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
         return Reason("node_draining", subject, text, since, fix=fix)
     if all(node.busy_slots >= node.slots for node in able):
         slots = sum(node.slots for node in able)
-        busy = format_names([f"{task} on {node.name}" for node in able for task in node.running])
+        lent = Counter(f"{each.task} on {node.name}" for node in able for each in node.bookings if each.is_lending)
+        started = Counter(f"{task} on {node.name}" for node in able for task in node.running)
+        busy = format_names([*(started - lent).elements()])
         text = f"waits for a slot: all {slots} for queue {queue!r} are busy" + (f" with {busy}" if busy else "")
         return Reason("slots_busy", subject, text, since)
     return Reason("starting", subject, "is about to start", since)
@@ -440,6 +452,7 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "", wait: Wait = U
             return Reason("skipped_by_branch", subject, f"was skipped: {summary}", task.ended_at)
         case State.FAILED | State.LOST:
             on = f" on {task.node}" if task.node else ""
+            on += ", and its caller got the error" if task.is_caught else ""
             return Reason("failed", subject, f"failed{on}: {summary}", task.ended_at, traceback=traceback)
         case _:
             is_after_failure = task.outcome.cause in (Cause.UPSTREAM_FAILED, Cause.RUN_STOPPED) and task.outcome.task
@@ -471,7 +484,10 @@ class Dag:
     """The tasks of a dag run, with the tasks for which each one waits. A mapped task that was split waits for its
     instances, and so do the tasks after it. `is_frozen`: the tasks do not change, so what was found stays true."""
 
-    def __init__(self, spec: DagSpec, tasks: Sequence[Task], *, is_frozen: bool = False) -> None:
+    def __init__(
+        self, spec: DagSpec, tasks: Sequence[Task], *, is_frozen: bool = False, call_edges: Sequence[Edge] = ()
+    ) -> None:
+        self._call_edges = call_edges
         self._is_frozen = is_frozen
         self._tasks = tasks
         self._spec = spec
@@ -481,7 +497,7 @@ class Dag:
     def _parents(self) -> dict[int, list[int]]:
         """They are found late, because only tasks that wait need them, and a report explains a thousand others."""
         parents: dict[int, list[int]] = {}
-        for edge in self._spec.edges:
+        for edge in (*self._spec.edges, *self._call_edges):
             parents.setdefault(edge.child, []).extend(self._tasks[edge.parent].instances or (edge.parent,))
         return parents
 
@@ -540,18 +556,73 @@ class Dag:
 
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
-    return _of_groups([(tasks, TaskWaits())], nodes)
+    return _of_groups([(tasks, TaskWaits(), ())], nodes)
 
 
-def _of_groups(dags: Sequence[tuple[Sequence[Task], TaskWaits]], nodes: Sequence[Node]) -> list[Reason]:
+def open_calls(tasks: Sequence[Task]) -> dict[int, list[int]]:
+    """By caller, its called tasks and their instances that have not ended."""
+    found: dict[int, list[int]] = {}
+    for number, task in enumerate(tasks):
+        if task.caller is not None and not task.state.is_final:
+            found.setdefault(task.caller, []).append(number)
+    return found
+
+
+def of_activities(dag: "DagRun", nodes: Sequence[Node]) -> dict[int, Reason]:
+    """By number, the reasons of the running tasks that wait for their calls or report progress. Without a report of
+    its node, a task with open calls is taken to wait for them."""
+    calls, by_name, found = open_calls(dag.tasks), {node.name: node for node in nodes}, {}
+    reporting = [number for node in nodes for run, number in node.progress if run == dag.run]
+    for number in sorted({*calls, *reporting}):
+        if number >= len(dag.tasks) or (task := dag.tasks[number]).state is not State.RUNNING:
+            continue  # The log and the nodes were read at different times.
+        node, key = by_name.get(task.node), (dag.run, number)
+        progress = node.progress.get(key) if node else None
+        if (own := calls.get(number)) and (node is None or key in node.lending):
+            names = format_names([repr(dag.tasks[each].name) for each in own[:_MAX_NAMED]], len(own))
+            code, text = WAITING_FOR_CALLS, f"waits for its {'call' if len(own) == 1 else 'calls'} {names}"
+        elif progress:
+            code, text = "running", f"runs on {task.node}"
+        else:
+            continue
+        text = f"is at {_progress_text(*progress)} and {text}" if progress else text
+        found[number] = Reason(code, subject_of(task), text, task.started_at)
+    return found
+
+
+def _progress_text(done: float, total: float) -> str:
+    count, whole = (f"{each:,.0f}" if abs(each) >= 1000 else f"{each:.4g}" for each in (done, total))
+    if not 0 < total < math.inf:
+        return count
+    return f"{count} of {whole}" + (f" ({int(round(done / total * 100, 9))}%)" if 0 <= done <= total else "")
+
+
+def _of_all_activities(run: "Run", nodes: Sequence[Node]) -> tuple[list[Reason], dict[RunId, dict[int, None]]]:
+    """A few reasons for `of_activities` of all dag runs, first those with progress, and the tasks that they explain."""
+    found = [(dag, number, own) for dag in run.dags.values() for number, own in of_activities(dag, nodes).items()]
+    found.sort(key=lambda each: not any((each[0].run, each[1]) in node.progress for node in nodes))
+    named, callers = found[:_MAX_NAMED], [each for each in found[_MAX_NAMED:] if each[2].code == WAITING_FOR_CALLS]
+    reasons = [own for _, _, own in named]
+    if callers:
+        subject = _group_subject([dag.tasks[number] for dag, number, _ in callers])
+        reasons.append(Reason(WAITING_FOR_CALLS, subject, "waits for its calls"))
+    explained: dict[RunId, dict[int, None]] = {dag.run: {} for dag in run.dags.values()}
+    for dag, number, _ in named + callers:
+        explained[dag.run][number] = None
+    return reasons, explained
+
+
+def _of_groups(
+    dags: Sequence[tuple[Sequence[Task], TaskWaits, Collection[int]]], nodes: Sequence[Node]
+) -> list[Reason]:
     groups: dict[object, tuple[list[Task], Wait]] = {}
     keys: dict[object, object] = {}
     delayed = []
     queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
     unserved = [node for node in nodes if node.folder_waits]
-    for tasks, waits in dags:
+    for tasks, waits, explained in dags:
         for index, task in enumerate(tasks):
-            if task.instances:
+            if task.instances or index in explained:
                 continue
             if task.state is running:
                 key = task.node, build_of(task, building), _awaited_folder(task, unserved)
@@ -666,9 +737,21 @@ def all_started(tasks: Sequence[Task]) -> bool:
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
     """The same for a whole run, each with the name of its dag run. The dag run that has failed first comes first: the
     one that waits for it only fails because of it."""
-    found = [(name, tasks) for name, dag in dags.items() if (tasks := failed_tasks(dag.tasks, dag.outcome.task))]
+    found = [(name, tasks) for name, dag in dags.items() if (tasks := _uncaught_failures(dag))]
     found.sort(key=lambda each: min(task.ended_at or 0.0 for task in each[1]))
     return [(name, task) for name, tasks in found for task in tasks][:_MAX_NAMED]
+
+
+def _uncaught_failures(dag: DagRun) -> list[Task]:
+    """The failed tasks of the dag, each after the called task in which its error has begun."""
+    called = {task.name: task for task in dag.tasks if task.caller is not None and task.state is State.FAILED}
+    found = []
+    for task in failed_tasks([each for each in dag.tasks if each.name not in called], dag.outcome.task):
+        origin = task
+        while origin.outcome.task in called:
+            origin = called.pop(origin.outcome.task)
+        found += [task] if origin is task else [origin, task]
+    return found
 
 
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
@@ -688,9 +771,9 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if store_error:
         return of_store(subject, store_error)
     if run.stopping is not None:
-        return replace(_stopping(run, subject, run.stopping), because=_of_running(run))
+        return replace(_stopping(run, subject, run.stopping), because=_of_running(run, nodes))
     if run.paused_at is not None:
-        return _paused(run, subject, "is paused", _of_running(run))
+        return _paused(run, subject, "is paused", _of_running(run, nodes))
     if run.is_foreground:
         return _of_foreground(run, subject)
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
@@ -701,21 +784,25 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     because = (*_of_dags(run, nodes), *_of_all_tasks(run, nodes))
     stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
     if len(stops) == 1 and stops[0] is not None:
-        return replace(_stopping(run, subject, stops[0]), because=_of_running(run))
-    if because and not any(each.code in ("running", "starting") for each in because):
-        return Reason(because[0].code, subject, "waits", because[0].since, because=because)
+        return replace(_stopping(run, subject, stops[0]), because=_of_running(run, nodes))
+    causes = [each for each in because if each.code != WAITING_FOR_CALLS]
+    if causes and not any(each.code in ("running", "starting") for each in causes):
+        return Reason(causes[0].code, subject, "waits", causes[0].since, because=because)
     return Reason("running", subject, "is running", run.started_at, because=because)
 
 
 def _of_foreground(run: Run, subject: str) -> Reason:
     running, waits = _of_running(run), of_tasks([task for task in run.tasks if task.wait and awaited_value(task)], ())
-    code, verb = ("waiting_for_value", "waits") if waits and not running else ("running", "runs")
+    is_idle = all(each.code == WAITING_FOR_CALLS for each in running)
+    code, verb = ("waiting_for_value", "waits") if waits and is_idle else ("running", "runs")
     text = f"{verb} in the terminal of `meshflow run`"
     return Reason(code, subject, text, run.created_at, because=(*running, *waits))
 
 
 def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
-    return _of_groups([(dag.tasks, waits_of(dag, nodes)) for dag in run.dags.values()], nodes)
+    reasons, explained = _of_all_activities(run, nodes)
+    dags = [(dag.tasks, waits_of(dag, nodes), explained[dag.run]) for dag in run.dags.values()]
+    return reasons + _of_groups(dags, nodes)
 
 
 def _as_owners(nodes: Sequence[Node]) -> list[Node]:
@@ -737,8 +824,15 @@ def _stopping(run: Run, subject: str, stopping: Stopping) -> Reason:
     return Reason("stopping", subject, text, stopping.since, fix=f"meshflow cancel {run.run}")
 
 
-def _of_running(run: Run) -> tuple[Reason, ...]:
-    return tuple(of_tasks([task for task in run.tasks if task.state is State.RUNNING], ()))
+def _of_running(run: Run, nodes: Sequence[Node] = ()) -> tuple[Reason, ...]:
+    reasons, explained = _of_all_activities(run, nodes)
+    others = [
+        task
+        for dag in run.dags.values()
+        for number, task in enumerate(dag.tasks)
+        if task.state is State.RUNNING and number not in explained[dag.run]
+    ]
+    return (*reasons, *of_tasks(others, ()))
 
 
 def sentences(reason: Reason) -> list[str]:

@@ -48,6 +48,7 @@ def follow(top, frames, *, context):
         is_done = (folder / "done").exists()  # Before the listing, so that no frame is missed.
         for path in sorted({*folder.glob("*.frame")} - reduced.keys()):
             reduced[path] = reduce(path)
+            context.progress(len(reduced), frames)
     counts = total([reduced[path] for path in sorted(reduced)]).result()
     shutil.rmtree(folder)
     return counts

@@ -30,7 +30,7 @@ def trial(x):
 
 
 @task
-def explore(trials):
+def explore(trials, *, context):
     noise = random.Random(1)
     running, best, started = {}, {"x": 0.0, "loss": float("inf")}, 0
     while running or started < trials:
@@ -40,6 +40,7 @@ def explore(trials):
             started += 1
         ended = wait(running)
         x = running.pop(ended)
+        context.progress(started - len(running), trials)
         try:
             if (loss := ended.result()) < best["loss"]:
                 best = {"x": x, "loss": loss}

@@ -2,8 +2,15 @@
 
 from dataclasses import asdict, dataclass
 
+from meshflow.errors import UsageError
 from meshflow.models import job_needs
 from meshflow.protocol.resources import cpus_of
+
+progress_cells: "memoryview[float] | list[float]" = [0.0] * 3
+"""Done, total (0: unknown) and `task_number`. In a task process, these are shared memory that the node reads at
+intervals, so progress needs no message, no thread and no log entry."""
+task_number = 0
+"""The number that the running task has in its process."""
 
 
 @dataclass(slots=True)
@@ -23,6 +30,18 @@ class TaskContext:
     def cpus(self) -> int:
         """The number of slots that the task has, and so of the threads or processes that it should start."""
         return cpus_of(job_needs.granted)
+
+    def progress(self, done: float, total: float | None = None) -> None:
+        """Show how far the task has come, in the terminal and the dashboard. This is cheap enough for inner loops.
+
+        Raises:
+            UsageError: an argument is not a number.
+        """
+        try:
+            progress_cells[0], progress_cells[1] = float(done), 0.0 if total is None else float(total)
+        except (TypeError, ValueError, OverflowError):
+            raise UsageError(f"context.progress takes numbers, but has got {done!r:.60} and {total!r:.60}") from None
+        progress_cells[2] = task_number
 
     def to_dict(self) -> dict[str, str]:
         """The same as a dictionary."""

@@ -260,6 +260,7 @@ class NodeLoop:
             )
             stuck |= self._stalls.of_disk(pids := self._supervisor.pids, now)
             self.node.folder_waits = self._tickets.poll(pids)
+            self.node.progress = self._supervisor.progress
             self.node.set_stuck(stuck, self._stalls.ailment)
             for poll in self.pollers:
                 poll()

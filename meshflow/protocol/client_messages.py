@@ -139,7 +139,8 @@ class NodeStatus(Struct, tag=24):
     calls: tuple[OpenCalls, ...] = ()
     """The calls of the clients that report to this node."""
     booked: tuple[tuple[Attempt, str, bool], ...] = ()
-    """The attempts with needs: what each has (`resources.py`), and whether it waits for others and lends its cpus."""
+    """The attempts that have needs or wait for others: what each has (`resources.py`), and whether it waits and so
+    lends its cpus."""
     replicas: tuple[Replica, ...] = ()
     """The replicas of the store, as the server that this node runs sees them."""
     replica_problem: str = ""
@@ -157,6 +158,8 @@ class NodeStatus(Struct, tag=24):
     """Why the tasks of its dag runs wait. None: the node is of version 0.3.0."""
     folder_waits: tuple[tuple[Attempt, str], ...] = ()
     """Those of `running` that wait for the host that serves their folder, each with the folder and that host."""
+    progress: tuple[tuple[Attempt, float, float], ...] = ()
+    """Those of `running` that have called `context.progress`, each with done and total (0: unknown)."""
 
 
 class Drain(Struct, tag=25):

@@ -26,6 +26,7 @@ BITS = 32
 _CELLS_BYTES = mmap.PAGESIZE
 MAX_RESULTS = 500
 """The maximum number of results of a packet: the smallest page has this number of cells."""
+_REPORTED_AT = _CELLS_BYTES - 3 * 8
 _BUFFER_BYTES = 48 * 1024
 
 
@@ -43,6 +44,8 @@ class Progress:
             pages = memoryview(mmap.mmap(self.fileno, 0))
             self.cells: memoryview[int] | list[int] = pages[:_CELLS_BYTES].cast("Q")
             """The cells for `calls.Callee`."""
+            self.reported: memoryview[float] | list[float] = pages[_REPORTED_AT:_CELLS_BYTES].cast("d")
+            """The arguments of the last `context.progress`, and the number of its task (`models/task_context.py`)."""
             self.buffer = pages[_CELLS_BYTES:]
             """The notes of a task process for its node. They use no memory before they are written."""
         except BaseException:
@@ -63,7 +66,7 @@ class Progress:
 
     def close(self) -> None:
         """Release the pages. Afterwards nothing is read or written."""
-        self.cells, self.buffer = [0, 0, 0], memoryview(b"")
+        self.cells, self.reported, self.buffer = [0, 0, 0], [0.0] * 3, memoryview(b"")
 
     def halt(self, packet: int) -> None:
         """Tell the process to start no more calls of a packet, except the first."""

@@ -67,7 +67,7 @@ def _completed(view: RunView) -> dict[str, list[tuple[float, float]]]:
 
 
 def _by_own_tasks(view: RunView, earlier_s: Mapping[str, float], now: float) -> float | None:
-    if any(_unsplit(view)):
+    if any(_unsplit(view)) or _may_call_more(view):
         return None
     remaining: dict[str, list[TaskView]] = defaultdict(list)
     for task in (task for dag in view.dags.values() for task in dag.tasks if not task.state.is_final):
@@ -87,6 +87,12 @@ def _by_own_tasks(view: RunView, earlier_s: Mapping[str, float], now: float) -> 
     delayed = (task.next_at + took_s[kind] for kind in took_s for task in remaining[kind] if task.next_at is not None)
     end_at = max([end_at, *delayed])
     return end_at if now < end_at < now + _MAX_FORECAST_S else None
+
+
+def _may_call_more(view: RunView) -> bool:
+    """Whether a task that has called tasks is still open, so that the number of tasks is not known yet."""
+    callers = ((dag, dag.tasks[number].caller) for dag in view.dags.values() for number in dag.called)
+    return any(caller is not None and not dag.tasks[caller].state.is_final for dag, caller in callers)
 
 
 def _unsplit(view: RunView) -> Iterator[TaskView]:

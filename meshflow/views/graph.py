@@ -20,7 +20,7 @@ from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import rarely_collected
-from meshflow.views.run import TaskView
+from meshflow.views.run import DagView, TaskView
 from meshflow.views.work import kept_tasks
 
 _MAX_UNGROUPED = 24
@@ -60,11 +60,18 @@ class Box(Struct, frozen=False):
     """The number of its completed tasks that have the result of an earlier run."""
     is_builtin: bool = True
     """Whether it has only MeshFlow's own tasks, such as groups and joins."""
+    is_called: bool = False
+    """Whether the arrows to it come from the callers of its tasks."""
+    caught: int = 0
+    """The number of its failed tasks whose callers have caught the error."""
 
     @property
     def state(self) -> str:
-        """The one state of its tasks."""
-        return state_of([*map(State, self.states)], all_started=self.all_started).value
+        """The one state of its tasks. Caught failures count as completed."""
+        states = (
+            self.states - Counter(failed=self.caught) + Counter(completed=self.caught) if self.caught else self.states
+        )
+        return state_of([*map(State, states)], all_started=self.all_started).value
 
 
 class Drawing(Struct):
@@ -82,6 +89,16 @@ def stem(name: str) -> str:
 def stems(names: Iterable[str]) -> list[str]:
     """The same for many names, without a call for each."""
     return [name.rstrip(_DIGITS) or "calls" for name in names]
+
+
+def draw_run(dag: DagView) -> Drawing:
+    """The drawing of a defined dag run, with a box for the calls of each function by each caller."""
+    assert dag.spec is not None
+    if not dag.called:
+        return draw_folded(dag.spec, dag.tasks)
+    from meshflow.views.call_groups import with_groups_as_maps
+
+    return draw_folded(*with_groups_as_maps(dag))
 
 
 @rarely_collected
@@ -151,11 +168,11 @@ def critical_tasks(spec: DagSpec, tasks: Sequence[TaskView], now: float | None =
     """The tasks and instances that determine the duration of the dag, as far as it has run; none before that. Each
     lasts from its first start to its last end, with the waits between its attempts. A mapped task is among them
     if one of its instances is. Its split takes no time: no view shows it, so it must not displace a row.
-    Running tasks last until `now`."""
+    Running tasks last until `now`. The time of a called task is part of its caller's."""
     took = []
     for task in tasks:
         start, end = task.first_started_at or task.started_at, now if task.state is State.RUNNING else task.ended_at
-        if task.instances or start is None or end is None:
+        if task.instances or task.caller is not None or start is None or end is None:
             took.append(0.0)
         else:
             took.append(end - start if end > start else 0.0)
@@ -234,6 +251,9 @@ def _instances(task: TaskView, tasks: Sequence[TaskView]) -> Sequence[TaskView]:
 def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
     own = _instances(task, tasks)
     box.states.update([each.state._value_ for each in own])  # `value` is a property, which large runs would feel.
+    if task.caller is not None:
+        box.is_called = True
+        box.caught += sum([each.is_caught for each in own])
     box.kept += len(kept_tasks(own))
     box.all_started &= "stopped" not in box.states or all_started(own)
     box.tasks += [each.name for each in own[: _MAX_NAMED - len(box.tasks)]]

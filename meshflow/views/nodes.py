@@ -38,7 +38,8 @@ class NodeReport(Struct):
         """The number of slots that its tasks take; 0 if it did not answer."""
         if self.status is None:
             return 0
-        return len(self.status.running) + sum(cpus_of(needs) - 1 for _, needs, lends in self.status.booked if not lends)
+        further = sum(-1 if lends else cpus_of(needs) - 1 for _, needs, lends in self.status.booked)
+        return max(0, len(self.status.running) + further)
 
     @property
     def resources(self) -> dict[str, tuple[int, int]]:

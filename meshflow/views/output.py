@@ -98,24 +98,29 @@ class LineAssembler:
 
     def __init__(self) -> None:
         self._streams: dict[tuple[RunId, str, int, str], _Stream] = {}
+        self._unfinished: dict[tuple[RunId, str, int, str], _Stream] = {}
+        """The streams with a gap or an incomplete line. Followers look through these after each message."""
 
     def accept(self, chunks: Iterable[WriteOutput]) -> list[Line]:
         """Accept chunks in any order. Returns the lines that they complete, in the order of the chunks."""
         lines: list[Line] = []
         for chunk in chunks:
             key = (chunk.run, chunk.task, chunk.attempt, chunk.stream)
-            self._streams.setdefault(key, _Stream()).accept(chunk)
+            stream = self._unfinished[key] = self._streams.setdefault(key, _Stream())
+            stream.accept(chunk)
             lines += self._complete_lines(key)
+            if not stream.rest and not stream.pending:
+                del self._unfinished[key]
         return lines
 
     def bars(self) -> list[Line]:
         """The current text of lines that are overwritten again and again, such as progress bars."""
-        return [_line(key, stream.rest, stream.at) for key, stream in self._streams.items() if b"\r" in stream.rest]
+        return [_line(key, stream.rest, stream.at) for key, stream in self._unfinished.items() if b"\r" in stream.rest]
 
     @property
     def has_gaps(self) -> bool:
         """Whether a received chunk must wait because bytes before it are missing."""
-        return any(stream.pending for stream in self._streams.values())
+        return any(stream.pending for stream in self._unfinished.values())
 
     def flush(self) -> list[Line]:
         """Return the rest of all streams, including incomplete lines. Missing bytes are skipped."""

@@ -25,7 +25,7 @@ from meshflow.core.run.outcome import caused_by_task
 from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView, sanitize
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.moved import former_names
-from meshflow.protocol.graph import DagSpec, WorkflowSpec
+from meshflow.protocol.graph import DagSpec, Edge, WorkflowSpec
 from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
@@ -40,8 +40,10 @@ from meshflow.protocol.records import (
     State,
     Stop,
     StopAsked,
+    TaskCalled,
+    TaskEnded,
 )
-from meshflow.protocol.structs import replace
+from meshflow.protocol.structs import field, replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
     JobAbortedEvent,
@@ -96,14 +98,32 @@ class DagView(TaskTable, frozen=False):
     stopping: Stopping | None = None
     """Set when one of its tasks has failed, after which it starts no other."""
     keep_going: bool = False
-    builtins: tuple[int, ...] = ()
+    builtins: list[int] = field(default_factory=list)
     """The positions of the tasks that MeshFlow has added, such as groups and joins."""
+    builtin_count: int = 0
+    """The number of these tasks. A mapped task counts as its instances."""
+    call_edges: list[Edge] = field(default_factory=list)
+    """The edges that lead to called tasks."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
         TaskTable.define(self, spec)
         self.queue, self.result = spec.queue, spec.result
-        self.builtins = tuple([place for place, shape in enumerate(self._shapes) if shape.is_builtin])
+        self.builtins = [place for place, shape in enumerate(self._shapes) if shape.is_builtin]
+        self.builtin_count = len(self.builtins)
+
+    def _add_call(self, entry: TaskCalled) -> None:
+        TaskTable._add_call(self, entry)
+        call = self.called[len(self.tasks) - 1]
+        builtins = [number for number, spec in call.tasks.items() if spec.is_builtin]
+        self.builtins += builtins
+        self.builtin_count += len(builtins)
+        self.call_edges += call.edges
+
+    def _add_instances(self, task: TaskView, entry: TaskEnded, count: int) -> None:
+        TaskTable._add_instances(self, task, entry, count)
+        if count and self.spec_of(entry.task).is_builtin:
+            self.builtin_count += count - 1
 
     @property
     def reason(self) -> str:
@@ -123,7 +143,11 @@ class DagView(TaskTable, frozen=False):
         the times of an earlier run, which count only if all are reused."""
         if not task.instances:
             return task
-        own = self.tasks[task.instances.start : task.instances.stop]
+        return self.combine(task, self.tasks[task.instances.start : task.instances.stop])
+
+    @staticmethod
+    def combine(task: TaskView, own: list[TaskView]) -> TaskView:
+        """`task` with the state and the times of the tasks for which it stands."""
         states = Counter([each.state._value_ for each in own])
         nodes = sorted({each.node for each in own} - {""})
         state = state_of([*map(State, states)], all_started=all_started(own))
@@ -450,7 +474,7 @@ def _with_outcome(event: JobEvent, outcome: Outcome) -> JobEvent:
 def _stops_dag(dag: DagView, task: int) -> bool:
     """Whether the dag run starts no other task, now that an attempt at this task has ended."""
     state = dag.tasks[task].state
-    if state is not State.FAILED:
+    if state is not State.FAILED or dag.tasks[task].caller is not None:
         return state is State.ABORTED
     is_instance = dag.place(task)[1] is not None
     is_called = dag.tasks[task].caller is not None  # Its caller may catch the error.

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from meshflow.core.run.counts import Counts
+from meshflow.core.run.counts import Counts, is_done_call
 from meshflow.protocol.graph import Tasks, TaskSpec
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
@@ -39,7 +39,7 @@ def work_of(view: RunView) -> Work:
     """That of a run so far."""
     tasks: list[TaskView] = []
     for dag in view.dags.values():
-        for own, shape in zip(dag.tasks, Tasks.of(dag.spec.tasks).shapes if dag.spec else (), strict=False):
+        for own, shape in dag.definitions():
             if not shape.is_builtin:
                 tasks += [own] if shape.splits is None else [dag.tasks[place] for place in own.instances or ()]
     attempted = [task for task in tasks if task.attempt and not task.is_reused]
@@ -61,15 +61,19 @@ def work_total(view: RunView) -> int:
     """The `total` of `work_counts`, in a time that does not depend on the number of rows."""
     total = 0
     for dag in view.dags.values():
-        total += dag.counts.total
-        for place in dag.builtins:
-            total -= len(dag.tasks[place].instances or (place,))
+        total += dag.counts.total - dag.builtin_count
     return total
 
 
 def work_counts(view: RunView) -> Counts:
     """How far the run has come, without MeshFlow's own tasks."""
-    builtin_done = sum([each.state in _DONE for dag in view.dags.values() for each in builtin_tasks(dag)])
+    builtin_done = sum(
+        [
+            each.state in _DONE or (each.caller is not None and is_done_call(each.state, each.outcome.cause))
+            for dag in view.dags.values()
+            for each in builtin_tasks(dag)
+        ]
+    )
     return Counts(work_total(view), view.counts.done - builtin_done)
 
 

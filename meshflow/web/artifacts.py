@@ -28,7 +28,6 @@ from meshflow.models.task_data import MultiTaskData, returned_by, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.passwords import hide_passwords, is_secret_name
 from meshflow.pickling.run_data import fetched_by
-from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.session.runs.data import fetcher
@@ -118,8 +117,9 @@ def download(client: "Client", run: "RunHandle", query: Mapping[str, str], file:
         dag, name = split_task(task)
         view, mesh = run.view(), client.mesh
         found = find_result(client.ask, view, name, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
+        local_name = view.dags[dag].local_name(name) if dag in view.dags else name
         for each in found if isinstance(found, list) else [found]:
-            if (source := _files(load_data(each), name).get(query["file"])) is not None:
+            if (source := _files(load_data(each), local_name).get(query["file"])) is not None:
                 copy_file(source, file)
                 return source.key.rpartition("/")[2]
         raise NotFound(f"task {task!r} has made no file {query['file']!r}")
@@ -172,10 +172,11 @@ def _started(view: "RunView", task: str) -> list[tuple["DagView", "TaskView"]]:
 
 
 def _by_relevance(dag: "DagView") -> list["TaskView"]:
-    """The task with the result of the dag, those with files, and then the others from the last to the first."""
-    specs = Tasks.of(dag.spec.tasks if dag.spec else ())
-    ranks = [2 * (name == dag.result) + shape.has_files for name, shape in zip(specs.names, specs.shapes, strict=True)]
-    return [dag.tasks[place] for place in sorted(range(len(ranks)), key=ranks.__getitem__)[::-1]]
+    """The task with the result of the dag, those with files, and then the others from the last to the first. Of
+    the called tasks, only those with files."""
+    tasks = [(task, shape) for task, shape in dag.definitions() if task.caller is None or shape.has_files]
+    ranks = [2 * (task.name == dag.result) + shape.has_files for task, shape in tasks]
+    return [tasks[place][0] for place in sorted(range(len(ranks)), key=ranks.__getitem__)[::-1]]
 
 
 class _Reader:
@@ -407,7 +408,7 @@ class _Reader:
         if isinstance(found := pickles[name], str):
             raise NotFound(found)
         data = load_data(found)
-        for file in _files(data, name).values():
+        for file in _files(data, dag.local_name(name)).values():
             own = file.key.rpartition("/")[2]
             downloads = [] if self._is_offline else [self._link(own, task=f"{dag.name}/{name}", file=file.key)]
             is_shown = len(self.files) < _MAX_SHOWN_FILES and file.size <= MAX_BYTES

@@ -46,16 +46,20 @@ def layouts(drawing: Drawing) -> list[Document]:
 def caption(box: Box) -> str:
     """The state of the tasks of a box in a few words."""
     count, state, states = box.states.total(), box.state, box.states
+    if box.caught and state == "completed":
+        return "caught" if count == 1 else f"{box.caught}/{count} caught"
     if count == 1:
         return "kept" if box.kept else state
     if box.kept == count:
         return f"{count} kept"
     if box.kept and state == "completed":
         return f"{states[state] - box.kept} ran, {box.kept} kept"
+    if state == "failed" and box.caught:
+        return f"{states[state] - box.caught}/{count} failed"
     if states[state] == count:
         return f"{count} {state}"
     if state in ("running", "queued", "waiting"):
-        return f"{states['completed'] + states['skipped']}/{count} done"
+        return f"{states['completed'] + states['skipped'] + box.caught}/{count} done"
     return f"{states[state]}/{count} {state}"
 
 

@@ -50,7 +50,7 @@ from meshflow.session.runs.explanation import (
 )
 from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.session.runs.summary import RunSummary, Summaries
-from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
+from meshflow.views.graph import critical_tasks, draw_run, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
 from meshflow.views.timeline import Bar, Span, bars, lanes
 from meshflow.views.work import work_counts, work_of
@@ -280,7 +280,18 @@ def _work(view: "RunView") -> Document:
     details = [str(work)] if work.kept else []
     if builtin := view.task_count - counts.total:
         details.append(f"without {builtin} built-in")
-    return {"total": counts.total, "done": counts.done, "ran": work.ran, "kept": work.kept, "text": "; ".join(details)}
+    caught = sum([task.is_caught for dag in view.dags.values() for task in dag.failed_calls.values()])
+    failed = sum([task.state is State.FAILED for dag in view.dags.values() for task in dag.tasks]) - caught
+    if caught:
+        details.append(f"{caught} {'failure' if caught == 1 else 'failures'} caught")
+    return {
+        "total": counts.total,
+        "done": counts.done,
+        "failed": failed,
+        "ran": work.ran,
+        "kept": work.kept,
+        "text": "; ".join(details),
+    }
 
 
 def _first_failure(view: "RunView") -> Document | None:
@@ -304,7 +315,10 @@ def tasks(context: QueryContext, request: QueryRequest) -> Document:
         items = [
             (own := task_document(dag, task))
             | {"reason": waits.get((dag.name, task.name)) or own["reason"], "run": view.run}
-            | {"summary": waits.get((dag.name, task.name)) or dag.summarize(task).outcome.summary}
+            | {
+                "summary": waits.get((dag.name, task.name))
+                or "caught: " * task.is_caught + dag.summarize(task).outcome.summary
+            }
             for dag, task in islice(selected, _limit(request, _MAX_TASKS, 200))
         ]
     return listing("tasks", items, total=sum(len(each) for _, each in found), mapped=mapped)
@@ -326,7 +340,7 @@ def graph(context: QueryContext, request: QueryRequest) -> Document:
 def _graphs(view: "RunView") -> Iterator[Document]:
     for dag in view.dags.values():
         if dag.spec is not None:
-            drawing = draw_folded(dag.spec, dag.tasks)
+            drawing = draw_run(dag)
             boxes = [
                 {
                     "name": box.name,

@@ -86,7 +86,7 @@ def _answers(context: queries.QueryContext, run: "RunHandle") -> dict[str, Any]:
 
 def _relevance(task: "TaskView") -> int:
     """0 for failed tasks, 1 for those that were repeated, 2 for others that did not complete, and 3 for the rest."""
-    if task.state in (State.FAILED, State.LOST, State.ABORTED):
+    if task.state in (State.FAILED, State.LOST, State.ABORTED) and not task.is_caught:
         return 0
     return 1 if task.attempt > 1 else 3 if task.state is State.COMPLETED else 2
 

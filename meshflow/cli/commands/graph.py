@@ -16,7 +16,7 @@ from meshflow.cli.submission import load_submission
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.views.graph import Box, Drawing, draw_folded
+from meshflow.views.graph import Box, Drawing, draw_folded, draw_run
 from meshflow.views.references import LAST, NotFound
 from meshflow.views.run import TaskView
 
@@ -79,7 +79,7 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
             if len(reference) < _MIN_ID_CHARS and not reference.startswith("@"):
                 raise missing from None
             raise
-        return {dag.name: draw_folded(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
+        return {dag.name: draw_run(dag) for dag in dags if dag.spec is not None}
     specs = {name: definition.spec for name, definition in submission.dags.items()}
     return {name: draw_folded(spec, [TaskView(task.name) for task in spec.tasks]) for name, spec in specs.items()}
 
@@ -91,8 +91,10 @@ def _label(box: Box) -> str:
 
 def _states(box: Box) -> str:
     """The states of its tasks in words; empty if nothing has happened to them yet."""
-    if len(box.states) > 1:
-        return ", ".join(f"{count} {state}" for state, count in box.states.items())
+    if len(box.states) > 1 or box.caught:
+        return ", ".join(f"{count} {state}" for state, count in box.states.items()) + (
+            f" ({box.caught} caught)" if box.caught else ""
+        )
     return "" if box.state == "waiting" else box.state
 
 
@@ -110,7 +112,7 @@ def as_text(drawings: Mapping[str, Drawing]) -> str:
             box = drawing.boxes[place]
             before = [_label(drawing.boxes[parent]) for parent, child in drawing.arrows if child == place]
             states = "  " + re.sub("[a-z]+", lambda word: colored(word[0]), _states(box))
-            after = f"  after {', '.join(before)}" if before else ""
+            after = f"  {'called by' if box.is_called else 'after'} {', '.join(before)}" if before else ""
             lines.append(f"  {padded(_label(box), width)}{after}{states}".rstrip())
     return "\n".join(lines)
 

@@ -3,6 +3,7 @@
 import heapq
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -27,7 +28,9 @@ from meshflow.client.documents import (
 from meshflow.core.reasons import of_store
 from meshflow.core.run import notes
 from meshflow.errors import StoreUnavailable
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
+from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import explain_run, store_error_of, wait_reasons
 from meshflow.session.runs.summary import RunSummary, Summaries
@@ -160,11 +163,14 @@ def show_run(
         tasks = dag.tasks if chosen is None else [task for task in dag.tasks if id(task) in chosen]
         if tasks or chosen is None or not dag.tasks:
             rows += _rows(dag, tasks, waits, now)
+        if is_cut and dag.called:
+            rows += _rows(dag, _call_summaries(dag), {}, now)[1:]
     if rows:
         click.echo()
         _task_table(rows)
-    if is_cut:
-        echo(f"and {view.task_count - _MAX_TASKS} more tasks: meshflow status --all {view.run}")
+    if chosen is not None:
+        shown = sum([id(task) in chosen for dag in view.dags.values() for task in dag.tasks if not task.instances])
+        echo(f"and {view.task_count - shown} more tasks: meshflow status --all {view.run}")
 
 
 def _task_table(rows: Sequence[tuple[str, ...]]) -> None:
@@ -203,11 +209,26 @@ def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str)
 
 
 def _most_urgent(tasks: Sequence[TaskView]) -> set[int]:
-    """The identities of the tasks that a user looks for first."""
+    """The identities of the tasks that a user looks for first. Ended calls are in `_call_summaries`."""
+    tasks = [task for task in tasks if task.caller is None or (task.state in _STATE_PRIORITY and not task.is_caught)]
     ranks = {state.value: rank for rank, state in enumerate(_STATE_PRIORITY)}
     single = [task for task in tasks if not task.instances]
     first = heapq.nsmallest(_MAX_TASKS, single, key=lambda task: ranks.get(task.state._value_, len(ranks)))
     return set(map(id, [*first, *[task for task in tasks if task.instances][:_MAX_TASKS]]))
+
+
+def _call_summaries(dag: DagView) -> list[TaskView]:
+    """A row for the calls of each function by each caller."""
+    from meshflow.views.call_groups import call_groups
+
+    rows = []
+    for group in call_groups(dag)[:_MAX_TASKS]:
+        members = group.members(dag)
+        words = Counter("caught" if each.is_caught else each.state.value for each in members)
+        tally = Outcome(Cause.NONE, ", ".join(f"{count} {word}" for word, count in words.most_common()))
+        settled = [replace(each, state=State.COMPLETED) if each.is_caught else each for each in members]
+        rows.append(replace(dag.combine(TaskView(group.title, members[0].queue), settled), outcome=tally))
+    return rows
 
 
 def _rows(
@@ -220,6 +241,7 @@ def _rows(
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
         reason = (waits and waits.get((dag.name, task.name))) or without_repeated_error(task.outcome)
         reason = reason or ("reused" if task.is_reused else "")
+        reason = f"caught: {task.outcome.summary}" if task.is_caught else reason
         state = task.state._value_  # `value` is a property, which large runs would feel.
         rows.append(
             (f"  {task.name}", state, task.node, str(task.attempt or ""), task.queue, seconds(took), task.label, reason)

@@ -30,14 +30,19 @@ class Counts(Struct, frozen=False):
             self.total += len(entry.rows) - 1
         elif entry.state is State.COMPLETED:
             self.done += not is_mapped or entry.rows is not None  # In a stopping run, a split makes no instances.
-        elif (cause := entry.facts and entry.facts.cause) is not Cause.RUN_STOPPED:
-            is_handed_over = is_called and (entry.state is State.FAILED or cause in _FOR_CALLERS)
+        elif (cause := entry.facts.cause if entry.facts else None) is not Cause.RUN_STOPPED:
+            is_handed_over = is_called and is_done_call(entry.state, cause)
             has_stopped_itself = entry.state is State.STOPPED and entry.attempt > 0
             self.done += entry.state is State.SKIPPED or has_stopped_itself or is_handed_over
 
     def reopen(self, *, has_instances: bool) -> None:
         """A task that was done runs again, because its value was lost."""
         self.done -= not has_instances
+
+
+def is_done_call(state: State, cause: Cause | None) -> bool:
+    """Whether a called task that has not completed is done all the same."""
+    return state is State.FAILED or cause in _FOR_CALLERS
 
 
 def state_of(states: Collection[State], *, all_started: bool = False) -> State:

@@ -25,7 +25,7 @@ from meshflow.core.run.needs import first_needs, of_rows
 from meshflow.core.run.notes import merged
 from meshflow.core.run.packs import ends_of
 from meshflow.core.run.retries import retry_wait_s
-from meshflow.core.run.task_calls import CalledDag, called_dag
+from meshflow.core.run.task_calls import CalledDag, called_dag, translate
 from meshflow.ids import NodeId
 from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
@@ -172,6 +172,8 @@ class TaskView(Struct, frozen=False, gc=False):
     """The number of the task that has called this task or its map; None: the task is part of its dag."""
     wait: ValueWait | None = None
     """Of `wait_for`: its wait, without the value; None: the wait has not begun."""
+    is_caught: bool = False
+    """Whether it is a failed call whose error has not failed a task of the dag, at least so far."""
 
     @property
     def reason(self) -> str:
@@ -225,6 +227,10 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     """`{mapped task: its instances}`, in the order of the splits."""
     called: dict[int, CalledDag] = field(default_factory=dict)
     """The dag of the call of each called task, without instances."""
+    local_names: dict[str, str] = field(default_factory=dict)
+    """The names that these tasks have in their calls, by their names in the run."""
+    failed_calls: dict[str, TaskView] = field(default_factory=dict)
+    """The called tasks and instances that have failed, by name."""
     inputs: dict[str, RowInputs | None] = field(default_factory=dict)
     """The inputs of the rows of each mapped task."""
     counts: Counts = field(default_factory=Counts)
@@ -281,6 +287,21 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         task, _ = self.place(task)
         return self.called[task].tasks[task] if task in self.called else self.spec.tasks[task]
 
+    def definitions(self) -> Iterator[tuple[TaskView, TaskSpec]]:
+        """The tasks of the dag and then the called tasks, without instances, each with its shape (see `Tasks`)."""
+        if not self.called:
+            return zip(self.tasks, self._shapes, strict=False)
+        tasks = [*self.tasks[: len(self._shapes)], *(self.tasks[number] for number in self.called)]
+        return zip(tasks, [*self._shapes, *map(self.spec_of, self.called)], strict=True)
+
+    def kinds(self) -> list[TaskSpec]:
+        """The shapes of `definitions`, where tasks of the dag that are alike share one."""
+        return [*Tasks.of(self.spec.tasks).kinds(), *map(self.spec_of, self.called)] if self.spec else []
+
+    def local_name(self, name: str) -> str:
+        """The name that a task or an instance has in its own process, and so in the list of its files."""
+        return translate(name, self.local_names) if self.local_names else name
+
     def read(self, entries: Iterable[Entry]) -> Iterator[AttemptRow]:
         """Apply the entries, and yield each attempt as soon as the table contains its end."""
         for entry in entries:
@@ -333,6 +354,7 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         self.counts.total += len(dag.tasks)
         for spec in dag.tasks.values():
             task = TaskView(spec.name, spec.queue, label=entry.label, needs=first_needs(spec), caller=entry.caller)
+            self.local_names[spec.name] = dag.local_names[spec.name]
             if spec.splits is None:
                 task.at_most_once, task.limit = spec.at_most_once, spec.limit
             self.tasks.append(task)
@@ -416,10 +438,20 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         task.state = entry.state
         if entry.state in _ENDS_RUN:
             self.is_troubled |= task.caller is None or entry.state is State.ABORTED
+            if self.called and entry.state is State.FAILED:
+                self._trace_failure(task)
         elif task.instances is None and entry.rows is not None:
             self._add_instances(task, entry, len(entry.rows))
         elif task.instances is None and is_mapped and entry.state is State.COMPLETED:
             task.state, task.outcome = State.STOPPED, _UNSPLIT
+
+    def _trace_failure(self, task: TaskView) -> None:
+        """The outcome of a caller names the call whose error it has not caught."""
+        if task.caller is not None:
+            task.is_caught, self.failed_calls[task.name] = True, task
+            return
+        while (cause := self.failed_calls.get(task.outcome.task)) is not None and cause.is_caught:
+            cause.is_caught, task = False, cause
 
     def _add_instances(self, task: TaskView, entry: TaskEnded, count: int) -> None:
         spec, first = self.spec_of(entry.task), len(self.tasks)

@@ -9,7 +9,7 @@ Invariants:
 
 import math
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Collection
 
 from meshflow.ids import RunId, short_digest
 from meshflow.protocol.attempts import Attempt
@@ -73,7 +73,7 @@ class PendingSignals:
         return len(self._waiting)
 
     @property
-    def lending(self) -> Container[Attempt]:
+    def lending(self) -> Collection[Attempt]:
         """These tasks."""
         return self._waiting
 

@@ -148,8 +148,9 @@ class Worker:
 
     @property
     def booked(self) -> tuple[tuple[Attempt, str, bool], ...]:
-        """The attempts with needs, as in `NodeStatus`."""
-        jobs, lending = self.bookings.jobs, self._signals.lending
+        """The attempts that have needs or lend their slots, as in `NodeStatus`."""
+        lending = self._signals.lending
+        jobs = dict.fromkeys(lending, "") | self.bookings.jobs
         return tuple([(attempt, needs, attempt in lending) for attempt, needs in jobs.items() if attempt in self._held])
 
     def blobs_of(self, attempt: Attempt) -> list[Value]:

@@ -23,6 +23,8 @@ _MAX_MESSAGE_CHARS = 1024
 
 _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
+_CALL_FILES = ("meshflow/tasks/call_handle.py", "meshflow/processes/runner/task_caller.py")
+"""The files whose frames are left out at its end, where they only pass on the error of a called task."""
 
 
 def failure_outcome(exc: BaseException, running: JobOptions | None) -> Outcome:
@@ -56,7 +58,10 @@ def describe(exc: BaseException) -> str:
     if trimmed is None:
         return summary
     with suppress(Exception):  # The `__str__` of a cause may raise anything.
-        lines = "".join(traceback.TracebackException(type(exc), exc, trimmed).format()).rstrip("\n")
+        report = traceback.TracebackException(type(exc), exc, trimmed)
+        while exc.__cause__ is not None and report.stack and report.stack[-1].filename.endswith(_CALL_FILES):
+            report.stack.pop()
+        lines = "".join(report.format()).rstrip("\n")
         lines = hide_passwords(lines)
         room = _MAX_REASON_CHARS - len(summary) - 1
         return f"{summary}\n{lines if len(lines) <= room else lines[: room // 2] + ' ... ' + lines[5 - room // 2 :]}"

@@ -33,7 +33,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter import misfit
-from meshflow.models import calling, task_notes
+from meshflow.models import calling, task_context, task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
@@ -219,13 +219,14 @@ class TaskRunner:
     def attach(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""
         self._link = link
-        self._cells = progress.cells
+        self._cells, task_context.progress_cells = progress.cells, progress.reported
         self._pid = os.getpid()
         self._state.begin()
         self._open_files.begin()
 
     def detach(self) -> None:
         """Release the link and its shared memory, which each forked process would otherwise have to do."""
+        task_context.progress_cells = [0.0] * 3
         del self._link, self._cells
 
     def serve(self) -> bool:
@@ -482,6 +483,7 @@ class TaskRunner:
         self._is_staged, self._retry_on = task.has_files, task._retry_on
         if task._job_limit:
             limited.announce(task, client)
+        task_context.task_number = number
         if task._may_call:
             calling.make_caller = partial(self._make_caller, client, task, job)
         action, raised = task._run_with_callbacks(

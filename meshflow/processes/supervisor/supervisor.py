@@ -136,6 +136,16 @@ class Supervisor:
         return {attempt: pids.get(assignment.process, 0) for attempt, assignment in self._jobs.items()}
 
     @property
+    def progress(self) -> tuple[tuple[Attempt, float, float], ...]:
+        """What the running tasks have passed to `context.progress`, as in `NodeStatus`."""
+        found = []
+        for process in self._allocator.busy.values():
+            done, total, number = process.progress.reported
+            if number and (head := process.head) is not None and head.number == number:
+                found.append((head.attempt, done, total))
+        return tuple(found)
+
+    @property
     def is_busy(self) -> bool:
         """Whether it has a job."""
         return bool(self._jobs)

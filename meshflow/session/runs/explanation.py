@@ -9,6 +9,7 @@ from itertools import dropwhile, islice, takewhile
 from typing import TYPE_CHECKING
 
 from meshflow.core.reasons import (
+    WAITING_FOR_CALLS,
     Booking,
     Dag,
     Node,
@@ -18,11 +19,13 @@ from meshflow.core.reasons import (
     build_of,
     failed_tasks,
     failures,
+    of_activities,
     of_raises,
     of_run,
     of_store,
     of_task,
     of_waiting,
+    open_calls,
     subject_of,
     waits_of,
     within,
@@ -71,7 +74,12 @@ class TaskFinder:
     def __init__(self, view: RunView) -> None:
         self._view = view
         self._places: dict[str, dict[str, int]] = {}
-        self._dags = {name: Dag(dag.spec, dag.tasks, is_frozen=True) for name, dag in view.dags.items() if dag.spec}
+        self._dags = {
+            name: Dag(dag.spec, dag.tasks, is_frozen=True, call_edges=dag.call_edges)
+            for name, dag in view.dags.items()
+            if dag.spec
+        }
+        self._activities: dict[str, tuple[dict[int, Reason], dict[int, list[int]]]] = {}
 
     def find(self, task: str) -> list[tuple[DagView, int]]:
         """The dag run and the place of the task `DAG/NAME`, or else of all tasks with this name."""
@@ -87,7 +95,24 @@ class TaskFinder:
         return self._places[dag.name]
 
     def why(self, dag: DagView, place: int, nodes: Sequence[Node]) -> Reason:
-        """The reason of a task alone."""
+        """The reason of a task alone. That of a waiting caller has the reasons of the first calls below it that do
+        not wait for calls themselves."""
+        reason = self._why_in_dag(dag, place, nodes)
+        if reason.code != "running":
+            return reason
+        if dag.name not in self._activities:
+            self._activities[dag.name] = of_activities(dag, nodes), open_calls(dag.tasks)
+        activities, calls = self._activities[dag.name]
+        because, worklist = list[Reason](), [place]
+        while worklist and len(because) < _MAX_CALLS:
+            own = activities.get(number := worklist.pop())
+            if own is not None and own.code == WAITING_FOR_CALLS:
+                worklist += reversed(calls[number])
+            elif number != place:
+                because.append(own or self._why_in_dag(dag, number, nodes))
+        return replace(activities.get(place, reason), subject=reason.subject, because=tuple(because))
+
+    def _why_in_dag(self, dag: DagView, place: int, nodes: Sequence[Node]) -> Reason:
         return self._dags[dag.name].why(
             place, nodes, dag.name if len(self._view.dags) > 1 else "", waits_of(dag, nodes)
         )
@@ -316,15 +341,16 @@ class Explainer:
 
 
 def wait_reasons(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str, str], str]:
-    """`{(dag run, task): reason}`, for all tasks that have not started."""
+    """`{(dag run, task): reason}`, for all tasks that have not started, wait for their calls, or report progress."""
     nodes = nodes_of(reports)
     return {(dag.name, name): text for dag in view.dags.values() for name, text in _dag_wait_reasons(view, dag, nodes)}
 
 
 def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
-    graph = None if dag.spec is None else Dag(dag.spec, dag.tasks)
+    graph = None if dag.spec is None else Dag(dag.spec, dag.tasks, call_edges=dag.call_edges)
     texts: dict[object, str] = {}
-    found, waits = [], waits_of(dag, nodes)
+    waits = waits_of(dag, nodes)
+    found = [(dag.tasks[number].name, own.text) for number, own in of_activities(dag, nodes).items()]
     for index, task in enumerate(dag.tasks):
         is_building = task.state is State.RUNNING and build_of(task, nodes)
         if is_building or (task.state is State.QUEUED and task.next_at is not None):
@@ -366,4 +392,9 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
     owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits or ()}
     if folders := dict(status.folder_waits):
         node = node._replace(folder_waits={name: folders[each] for each, name, _ in status.running if each in folders})
+    if status.booked or status.progress:
+        node = node._replace(
+            lending={(each.run, each.task) for each, _, is_lending in status.booked if is_lending},
+            progress={(each.run, each.task): (done, total) for each, done, total in status.progress},
+        )
     return node._replace(is_behind=status.is_behind, owned=owned, reports_waits=status.waits is not None)

@@ -287,13 +287,13 @@ def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunF
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():
-        own = [] if dag.spec is None else [dag.tasks[at] for at, task in enumerate(dag.spec.tasks) if task.has_files]
+        own = [task for task, shape in dag.definitions() if shape.has_files]
         steps = [each.name for task in own for each in (task, *map(dag.tasks.__getitem__, task.instances or ()))]
         results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
         notebooks = _saved_notebooks(ask, dag, results) if results else {}
         for step, data in ((step, load_data(data)) for step, data in results.items()):
             temporary = temporary_keys(data)
-            files = [*outputs_of(data, step)]
+            files = [*outputs_of(data, dag.local_name(step))]
             if step in notebooks:
                 files += _undeclared_files(notebooks[step], {file.key for file in files})
             found += [RunFile(name, step, file) for file in files if file.key not in temporary]

@@ -152,7 +152,7 @@ def output_for(run: RunHandle, task: str, path: Path) -> FileRef | None:
         return None
     results = available_results(run.session.ask, view, dag.name, [step.name], fetch=run.session.mesh.fetch)
     loaded = [*map(load_data, results.values())]
-    files = [file for each in loaded for file in outputs_of(each, step.name)]
+    files = [file for each in loaded for file in outputs_of(each, dag.local_name(step.name))]
     by_ending = spec.makes_only_files or format_of(path) not in ROW_FORMATS
     has_values = not all(_is_blank(value_of(each)) for each in loaded)
     return _only_file(files, path, by_ending=by_ending or not has_values, has_values=has_values)
@@ -207,7 +207,7 @@ def final_results(
 @rarely_collected
 def final_files(run: RunHandle, view: "RunView") -> dict[str, bool]:
     """The paths or URLs of the outputs of a run's last tasks, each with whether an earlier run has made the file. A
-    task in the schema of a `Dag` also stands for the steps before it.
+    task in the schema of a `Dag` also stands for the steps before it, and a caller for the steps that it has called.
 
     Raises:
         MeshflowError: a result cannot be unpickled here.
@@ -218,16 +218,16 @@ def final_files(run: RunHandle, view: "RunView") -> dict[str, bool]:
             for task in _final_tasks(dag):
                 if (flow := _flow(run, dag, task)) is not None:
                     found |= {file: kept or task.is_reused for file, kept in final_files(flow, flow.view()).items()}
-        elif dag.spec is not None and any(kind.has_files for kind in Tasks.of(dag.spec.tasks).kinds()):
+        elif any(kind.has_files for kind in dag.kinds()):
             found.update(_final_files_of(run, view, dag))
     return found
 
 
 def _final_files_of(run: RunHandle, view: "RunView", dag: "DagView") -> Iterator[tuple[str, bool]]:
-    assert dag.spec is not None
-    steps = {task.name for task in dag.spec.tasks if task.has_files}
+    steps = {task.name for task, shape in dag.definitions() if shape.has_files}
     kept, loader = {task.name for task in kept_tasks(dag.tasks)}, _Loader()
     last = _final_tasks(dag)
+    last += [task for task in _called_by(dag, last) if task.name in steps] if dag.called else []
     # The large result of a task without files is not worth a download.
     for fetch, tasks in (
         (run.session.mesh.fetch, [task for task in last if task.name in steps]),
@@ -238,12 +238,22 @@ def _final_files_of(run: RunHandle, view: "RunView", dag: "DagView") -> Iterator
         for name in names:
             if (data := loader.load(pickles.pop(name, b""))) is not None:
                 makers = {file.key: task for (_, task, _), files in sorted(entries_of(data).items()) for file in files}
-                files = find_outputs(data, ALL)[0].values() if value_of(data) is data else outputs_of(data, name)
+                local = dag.local_name(name)
+                files = find_outputs(data, ALL)[0].values() if value_of(data) is data else outputs_of(data, local)
                 temporary = temporary_keys(data)
                 for file in files:
                     place = f"{file.volume.url.rstrip('/')}/{file.key}"
                     if file.key not in temporary or os.path.exists(place):
-                        yield place, makers[file.key] in kept
+                        yield place, (name if makers[file.key] == local else makers[file.key]) in kept
+
+
+def _called_by(dag: "DagView", callers: Collection["TaskView"]) -> list["TaskView"]:
+    """The tasks that these tasks of the dag have called, directly or not, in the order of the calls."""
+    from meshflow.views.call_groups import call_groups
+
+    names = {task.name for task in callers}
+    numbers = [number for group in call_groups(dag) if group.path[0] in names for number in group.tasks]
+    return [dag.tasks[number] for number in sorted(numbers)]
 
 
 def _task_results(

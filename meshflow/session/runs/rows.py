@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import UsageError
 from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
-from meshflow.protocol.graph import Tasks
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.runs.durable import has_calls, read_calls
 from meshflow.session.runs.exports import as_array
@@ -27,8 +26,7 @@ def maps_of(view: "RunView") -> list[tuple["DagView", "TaskView"]]:
     return [
         (dag, task)
         for dag in view.dags.values()
-        if dag.spec is not None
-        for task, shape in zip(dag.tasks, Tasks.of(dag.spec.tasks).shapes, strict=False)
+        for task, shape in dag.definitions()
         if task.instances is not None and (not shape.is_builtin or task.name == dag.result)
     ]
 

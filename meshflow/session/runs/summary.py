@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.core.reasons import Reason, of_run
+from meshflow.core.reasons import WAITING_FOR_CALLS, Reason, of_run
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import MeshflowError
@@ -61,7 +61,8 @@ def summary_of(view: RunView, reason: Reason | None, history: Callable[[], Histo
     state, code = state_word(view, reason), "" if reason is None else reason.code
     if view.state.is_final or reason is None:
         return RunSummary(state, code, view.outcome.summary, view.counts)
-    cause = next((each for each in reason.because if each.code == reason.code), reason)
+    codes = (code, WAITING_FOR_CALLS) if code == "running" else (code,)
+    cause = next((each for each in reason.because if each.code in codes), reason)
     end_at = estimate_end(view, history(), time.time()) if state == "running" else None
     return RunSummary(state, code, str(cause), view.counts, end_at)
 

@@ -74,7 +74,10 @@ def spans_of(record: RunRecord, view: "RunView", events: Iterable[JobEvent]) -> 
             attributes = common | {"dag": event.dag, "task": event.name, "attempt": event.attempt, "state": state}
             attributes |= {"node": event.hostname, "queue": event.queue}
             logged = int(event.uuid.rpartition("#")[2])  # The number that the task process knows.
-            own, name = span_id(dag_run, event.name, logged), event.name.partition("[")[0]
+            own, name = (
+                span_id(dag_run, event.name, logged),
+                view.dags[event.dag].local_name(event.name).partition("[")[0],
+            )
             yield Span(f"task {name}", own, span_id(dag_run), at - event.duration, at, attributes, event_outcome(event))
 
 

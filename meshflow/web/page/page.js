@@ -566,7 +566,7 @@ const debugging = (run, dag, task) => p(command(`meshflow debug ${short(run)} ${
 
 async function runPanel(run) {
   const lines = await ask(`runs/${run.id}/logs?limit=300`), failed = run.first_failure;
-  const count = run.dags.reduce((sum, dag) => sum + (dag.states.failed || 0), 0), causes = run.explanation.because;
+  const count = run.work.failed, causes = run.explanation.because;
   return [
     sheet("Why", why({ ...withoutError(run.explanation, failed?.summary, count > 1), because: failed && run.ended_at ? causes.slice(1) : causes }),
       count > 1 ? p(link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, runCommand("explain", run)),
