@@ -47,9 +47,9 @@ def _growth(rounds: int) -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as folder, meshflow.local(2) as client:
         loop_s, recovery_s = client.submit(counting, {"rounds": rounds, "note": f"{folder}/note"}).result()
         status = Path(f"/proc/{client.mesh.living()[0].pid}/status").read_text()
-    yield Figure(f"{rounds:,} rounds", "s", (loop_s,))
-    yield Figure(f"{rounds:,} rounds, recovery of the caller", "s", (recovery_s,))
-    yield Figure(f"{rounds:,} rounds, peak of the node", "MB", (int(status.partition("VmHWM:")[2].split()[0]) / 1e3,))
+    yield Figure(f"the loop, {rounds:,} rounds", "s", (loop_s,))
+    yield Figure(f"recovery of the caller, {rounds:,} rounds", "s", (recovery_s,))
+    yield Figure(f"peak of the node, {rounds:,} rounds", "MB", (int(status.partition("VmHWM:")[2].split()[0]) / 1e3,))
 
 
 def measure() -> Report:

@@ -62,6 +62,17 @@ if FORMAT >= 11:
     )
     pool = ShellTask("pool", "echo joined $$(cat $part)", inputs=["$part"])
 
+if FORMAT >= 17:
+    from meshflow import wait_for
+
+    @task(retry_on=OSError, retries=1)
+    def refine(scan):
+        doubled = double(scan).result()
+        try:
+            wait_for("approval", timeout=0.01).result()
+        except TimeoutError:
+            print("called", doubled // scan, lamp(numbers(scan), None).result()["word"])
+
 @workflow(**defaults)
 def sums(scan: int):
     early = upper.map(find_files("raw/$sample"), scan=scan) if FORMAT >= 5 else None
@@ -80,6 +91,8 @@ def sums(scan: int):
             cut = ShellTask("cut", "mkdir $bins && touch $bins/1", outputs={"bins": directory("bins/$scan/$sample")})
             bins = find_files(f"bins/{scan}/$sample/$bin", cut.map(samples, scan=scan))
             samples.join(bins.where(sample="a") + bins.where(sample="b"), on="sample", unmatched="keep")
+        if FORMAT >= 17:
+            refine(scan)
         return added, lit["word"]
 """
 

@@ -31,7 +31,7 @@ RELEASES = {"0cdfa20": 1, "ea6b5d2": 1, "dbb4b7f": 6, "3b33ad4": 12}
 BETWEEN = {
     **{"13a7ab9": 2, "b5a78e1": 3, "3fb4115": 4, "7b5a9cf": 5, "8e60916": 7},
     **{"b45024b": 8, "ff30289": 9, "045792b": 10, "a7dc726": 11, "f63eecc": 13, "330eff2": 14, "820bde6": 15},
-    **{"1f01af7": 16},
+    **{"1f01af7": 16, "b259d67": 17},
 }
 
 STORE_ALL = """
@@ -129,7 +129,7 @@ def completed(run: RunHandle) -> RunHandle:
 
 
 def check_sums(run: RunHandle, scan: int, format: int) -> None:
-    lines = {f"sum {6 * scan}": 1, "files A B": 5, "joined a 7": 11}
+    lines = {f"sum {6 * scan}": 1, "files A B": 5, "joined a 7": 11, "called 2 on": 17}
     assert {*printed(completed(run))} == {line for line, since in lines.items() if format >= since}
 
 
