@@ -219,6 +219,9 @@ class Progress:
         elif now - self._printed_at >= self._silence_s and not self._held:
             self._silence_s *= 2
             self._print(self.summary(now), now)
+        elif now - self._started_at >= 2 * self._silence_s and any(dag.called for dag in self._view.dags.values()):
+            self._silence_s = now - self._started_at  # A loop is never silent, but its caller may report progress.
+            self._print(self.summary(now), now)
 
     def _draw(self, bar_lines: Sequence[str], now: float) -> None:
         from meshflow.cli.terminal import Footer

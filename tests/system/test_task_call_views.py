@@ -15,7 +15,7 @@ from meshflow.errors import UsageError, WorkflowError
 from meshflow.models.task_context import TaskContext
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State
-from meshflow.session.runs.explanation import nodes_of
+from meshflow.session.runs.explanation import last_outputs, nodes_of
 from meshflow.session.runs.return_values import final_files
 from meshflow.session.runs.summary import Summaries
 from meshflow.views.graph import draw_run
@@ -27,6 +27,7 @@ pytestmark = pytest.mark.system
 
 @task
 def fit(x):
+    print("fitting", x)
     if x % 3 == 0:
         raise ValueError(f"diverged at {x}")
     return x
@@ -67,6 +68,8 @@ def test_a_loop_with_caught_failures_is_counted_and_grouped(start, monkeypatch, 
     assert "58/58 tasks done (58 ran, 0 kept)" in printed.getvalue()
     (dag,) = run.view().dags.values()
     assert dag.stopping is None
+    attempts = [(f"{dag.name}/{each.name}", 1) for each in dag.tasks[1:52]]
+    assert last_outputs(run, attempts) == [("", (f"fitting {x}",)) for x in range(51)]
     drawing = draw_run(dag)
     boxes = [(box.name, box.states.total(), box.caught) for box in drawing.boxes]
     assert boxes == [("parent", 1, 0), ("fit", 53, 17), ("descend", 3, 0), ("fit", 1, 0)]

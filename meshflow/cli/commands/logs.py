@@ -4,6 +4,7 @@ import sys
 import time
 from collections.abc import Iterator, Mapping
 from datetime import datetime
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +18,7 @@ from meshflow.client.exit_codes import exit_code_for_state
 from meshflow.core.reasons import failure_lines
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State
-from meshflow.session.runs.explanation import last_output
+from meshflow.session.runs.explanation import last_outputs
 from meshflow.session.runs.logs import is_part_of, is_selected, stored_lines
 from meshflow.views.output import Line
 from meshflow.views.references import LAST, check_task
@@ -119,7 +120,11 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
     failed = [event for _, event in found]
     if task is not None and not failed:
         _check(run, task)
-    words = (last_output(own, f"{event.dag}/{event.name}", event.attempt) for own, event in found)
+    words = [
+        each
+        for own, group in groupby(found, lambda pair: pair[0])
+        for each in last_outputs(own, [(f"{event.dag}/{event.name}", event.attempt) for _, event in group])
+    ]
     if output == "json":
         items = [
             event_document(event) | {"traceback": event_outcome(event).details or crash or None, "last_output": last}

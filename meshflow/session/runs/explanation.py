@@ -54,6 +54,7 @@ _STATES = ("alive", "draining", "suspect")
 _MAX_SAME_NAME = 3
 _MAX_CALLS = 3
 _LAST_LINES = 10
+_MAX_OUTPUT_READS = 50
 _MAX_LINES = 1000
 """The number of last lines in which a crash is looked for. It prints up to 100 for each thread."""
 _CRASH = "Fatal Python error: "
@@ -270,6 +271,23 @@ def last_output(run: "RunHandle", task: str, attempt: int, view: RunView | None 
     lines: list[Line] = []
     with suppress(MeshflowError):
         lines = [*deque(run.logs(task=task, attempt=attempt, view=view), _MAX_LINES)]
+    return _crash_and_last_lines(lines)
+
+
+def last_outputs(run: "RunHandle", attempts: Sequence[tuple[str, int]]) -> list[tuple[str, tuple[str, ...]]]:
+    """`last_output` for each task `DAG/NAME` and attempt. The store searches all output of the run for each request, so
+    the output for many attempts is read at once."""
+    if len(attempts) <= _MAX_OUTPUT_READS:
+        return [last_output(run, *each) for each in attempts]
+    lines = {each: deque[Line](maxlen=_MAX_LINES) for each in attempts}
+    with suppress(MeshflowError):
+        for line in run.logs():
+            if (key := (line.place, line.attempt)) in lines:
+                lines[key].append(line)
+    return [_crash_and_last_lines([*lines[each]]) for each in attempts]
+
+
+def _crash_and_last_lines(lines: Sequence[Line]) -> tuple[str, tuple[str, ...]]:
     start = max((place for place, line in enumerate(lines) if _CRASH in line.text), default=None)
     if start is None:
         return "", _last([line.text for line in lines])

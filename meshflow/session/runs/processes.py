@@ -27,15 +27,17 @@ class RunningTask(NamedTuple):
 def running_tasks(
     view: RunView, reports: Sequence[NodeReport], places: Sequence[tuple[DagView, int]] | None
 ) -> list[RunningTask]:
-    """The few that have run longest: of a run, or of the tasks at these places and their instances."""
+    """The few that have run longest: of a run, or of the tasks at these places and their instances. Tasks that
+    wait for other tasks come last."""
     names = {dag.run: f"{dag.name}/" if len(view.dags) > 1 else "" for dag in view.dags.values()}
     wanted = None
     if places is not None:
         wanted = {
             (dag.run, dag.tasks[at].name) for dag, place in places for at in dag.tasks[place].instances or [place]
         }
+    lending = {attempt for each in reports if each.status for attempt, _, lends in each.status.booked if lends}
     found = [
-        (-took_s, RunningTask(names[attempt.run] + name, attempt, report.member))
+        ((attempt in lending, -took_s), RunningTask(names[attempt.run] + name, attempt, report.member))
         for report in reports
         if report.status is not None
         for attempt, name, took_s in report.status.running
