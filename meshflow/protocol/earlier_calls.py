@@ -1,8 +1,9 @@
 """What a retry knows about the calls that tasks have made in the runs before it (`docs/internals/reuse.md`)."""
 
 from meshflow.ids import short_digest
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.records import TaskEnded
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 
 CALLS = "/calls"
 """In `DagSpec.reusing`: called tasks and their callers look for offers."""
@@ -40,6 +41,14 @@ class EarlierCall(Struct, tag=211):
     has_ended: bool = False
     is_unrepeatable: bool = False
     """Whether an unrepeatable task is among its tasks or their descendants."""
+    turn: int = 0
+    """Grows with the time at which its result or answer was there, which a retry may have changed. 0: it has none."""
+    wait: ValueWait | None = None
+    """For `wait_for`: the wait with its value; None: the person is asked."""
+
+    def without_answer(self) -> "EarlierCall":
+        """The call, for which a person is asked again if it is a wait."""
+        return self if self.wait is None else replace(self, wait=None, has_ended=False)
 
     def keeps_place(self, key: str) -> bool:
         """Whether a call with its site and this key gets its place in the order."""

@@ -316,6 +316,8 @@ class TaskCalled(Struct, tag=190):
     """The arguments, for people."""
     is_cleanup: bool = False
     """Whether its tasks run after a stop, and after the end of their caller."""
+    kept_wait: ValueWait | None = None
+    """For `wait_for` in a retry: the answered wait of the earlier run, so that the task does not wait."""
 
 
 class StopAsked(Struct, tag=63):

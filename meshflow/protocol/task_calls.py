@@ -3,6 +3,7 @@
 Each signal has one encoded request in its argument `request`, and its answer is encoded too.
 """
 
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
@@ -29,6 +30,8 @@ class StartCall(Struct, tag=191):
     is_cleanup: bool = False
     position: int = 0
     """For a call with `at_most_once`: how many such calls of this name the attempt has made, including this one."""
+    kept_wait: ValueWait | None = None
+    """The owner accepts it only if no task below the caller's root has made a new result."""
 
 
 class CallStarted(Struct, tag=192):

@@ -190,17 +190,39 @@ def parent():
 """
 
 
-def test_wait_sees_the_order_of_a_cancelled_run(script):
+@pytest.mark.parametrize("end", ["cancel", "stop"])
+def test_wait_sees_the_order_of_a_run_that_was_ended(script, end):
     run = script.submit(SEARCH)
     eventually(lambda: sum(each.state is State.COMPLETED for each in run.view().tasks) >= 10, "ten trials")
-    run.cancel()
+    getattr(run, end)()
+    eventually(lambda: any(dag.stopping or dag.state.is_final for dag in run.view().dags.values()), "the stop")
+    script.number.unlink()
     finish(run)
     done_count = sum(each.state is State.COMPLETED for each in run.view().tasks)
-    script.number.unlink()
     assert len(script.retry().split()) == 16 - done_count
     seen = script.run.result()
     assert script.retry(again="parent") == ""
     assert script.run.result() == script.run.debug("parent") == seen
+
+
+def test_a_child_that_starts_a_dag_runs_again_only_with_its_root(script):
+    text = """
+        @workflow(autostart=False)
+        def sub():
+            return draw()
+
+        @task
+        def starter(*, signal):
+            signal.join_dags([signal.start_dag("sub")])
+
+        @task
+        def parent():
+            return add(1, after=starter())
+    """
+    script.start(text, "check(parent())")
+    assert script.retry(again="parent", state=State.FAILED) == "check draw"
+    assert script.retry(FIX) == "check"
+    assert script.retry(again="parent") == "check draw"
 
 
 def test_at_most_once_children_run_again_only_with_consent(script):
@@ -215,6 +237,62 @@ def test_at_most_once_children_run_again_only_with_consent(script):
     assert script.retry(rerun_at_most_once=True, state=State.FAILED) == "pay0"
     with pytest.raises(NotRetryable, match="at_most_once"):
         script.retry()
+
+
+APPROVALS = """
+@task
+def ask():
+    return wait_for("ok")
+
+@task
+def parent(limit=2):
+    answers = []
+    for n in range(2):
+        draft = add(read(), n) if n else add(50)
+        answers.append(WAIT.result())
+    return check(answers)
+"""
+
+
+@pytest.mark.parametrize(
+    "wait",
+    ['wait_for("ok")', 'wait_for("ok", after=draft)', "(draft.result(), ask())[1]"],
+    ids=["any", "after", "nested"],
+)
+def test_a_wait_keeps_its_answer_only_while_the_results_before_it_are_kept(script, wait):
+    def asks():
+        open_tasks = [each for each in script.run.view().tasks if not each.state.is_final]
+        is_quiet = not any(each.name.startswith(("add", "read")) for each in open_tasks)
+        return is_quiet and [each for each in open_tasks if each.wait and not each.wait.is_over]
+
+    def answer(*values):
+        asked = None
+        for value in values:
+            eventually(lambda asked=asked: (found := asks()) and found[0].name != asked, "a wait")
+            asked = asks()[0].name
+            script.run.send("ok", value)
+        return finish(script.run) is State.COMPLETED and script.run.result()
+
+    script.submit(APPROVALS.replace("WAIT", wait))
+    answer("a", "b")
+    assert script.retry(state=State.FAILED) == script.retry(FIX) == "check"
+    assert script.run.result() == ["a", "b"]
+    script.number.write_text("2")
+    script.run = script.run.retry()
+    eventually(asks, "a wait")
+    script.run.cancel()
+    finish(script.run)
+    script.run = script.run.retry()
+    assert answer("c") == ["a", "c"]
+    script.edit(("add(50)", "add(60)"))
+    script.run = script.run.retry()
+    assert answer("d", "e") == ["d", "e"]
+    assert (script.retry(again="check"), script.run.result()) == ("check", ["d", "e"])
+    script.edit(("parent()", "parent(3)"))
+    script.run = script.run.retry()
+    assert answer("f", "g") == ["f", "g"]
+    script.run = script.run.retry(again="ok")
+    assert answer("h", "i") == ["h", "i"]
 
 
 def test_only_a_caller_draws_the_same_unseeded_numbers_in_each_attempt(script):
@@ -234,14 +312,20 @@ def test_only_a_caller_draws_the_same_unseeded_numbers_in_each_attempt(script):
 
 
 CAUGHT = """
+import dataclasses
+
+@dataclasses.dataclass
+class Point:
+    x: int
+
 @task
 def inner(n):
     return check.map([add(n)])
 
 @task
-def parent():
+async def parent():
     try:
-        check(1).result()
+        check(Point(1).x).result()
     except AssertionError:
         return inner(add(5).result())
 """

@@ -8,12 +8,16 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import reduce
+from functools import partial, reduce
 from importlib import import_module
-from types import FunctionType, ModuleType
+from types import CellType, FunctionType, MethodType
 
 from meshflow.models.task import BaseTask
+from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.tasks.function_task import TaskFunction
+
+_CONTAINERS = (dict, list, tuple, CellType, FunctionType, MethodType, partial, TaskFunction, WorkflowFunction)
+"""Other objects may lead to anything in this process, such as other versions of the script."""
 
 
 def edited_function(old: object, root: BaseTask) -> FunctionType | None:
@@ -35,11 +39,15 @@ def edited_function(old: object, root: BaseTask) -> FunctionType | None:
 
 def _task_functions(root: BaseTask) -> Iterator[FunctionType]:
     """The functions of the `@task` objects that were pickled with a task."""
-    seen = {id(vars(each)) for each in [*sys.modules.values()] if type(each) is ModuleType}
-    worklist: list[object] = [root]
+    seen = {id(getattr(each, "__dict__", None)) for each in [*sys.modules.values()]}
+    worklist: list[object] = [vars(root)]
     for each in worklist:
-        if id(each) not in seen and not issubclass(type(each), ModuleType):
-            seen.add(id(each))
-            worklist += filter(gc.is_tracked, gc.get_referents(each))
-            if type(each) is TaskFunction and isinstance(each.function, FunctionType):
-                yield each.function
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        if type(each) in _CONTAINERS:
+            worklist += gc.get_referents(each)
+        elif issubclass(type(each), type):
+            worklist += [method for method in vars(each).values() if type(method) is TaskFunction]
+        if type(each) is TaskFunction and isinstance(each.function, FunctionType):
+            yield each.function

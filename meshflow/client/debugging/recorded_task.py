@@ -76,7 +76,7 @@ def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int
         failed = failures(view.dags)
         if not failed:
             raise NotFound(f"no task of run {run.id} has failed; name one", f"list them: meshflow status {run.id}")
-        name = f"{failed[0][0]}/{_origin_of_failure(view.dags[failed[0][0]], failed[0][1].name)}"
+        name = f"{failed[0][0]}/{failed[0][1].name}"
     named = TaskFinder(view).find(name)
     if not named:
         for flow, part in flows.items():
@@ -95,14 +95,6 @@ def find_task(run: RunHandle, name: str | None) -> tuple[RunHandle, DagView, int
             f"task {task.name!r} has not started, so it has no inputs", f"see why: meshflow explain {run.id}"
         )
     return find_task(flows[task.name], None) if task.name in flows else (run, dag, place)
-
-
-def _origin_of_failure(dag: DagView, name: str) -> str:
-    """The called task whose error has failed the task with this name, or else that task."""
-    tasks = {task.name: task for task in dag.tasks}
-    while (called := tasks.get(tasks[name].outcome.task)) and called.state is State.FAILED and called.name != name:
-        name = called.name
-    return name
 
 
 def find_call(run: RunHandle, name: str | None) -> tuple[str | None, int | None]:

@@ -45,7 +45,8 @@ class CallAdmission:
         arguments = {name: caller.by_key[key].result for name, key in request.arguments.items()}
         names = tuple([self._unique_name(each.name) for each in own])
         definition = request.spec, request.payloads, arguments, names
-        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup)
+        kept_wait = None if fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
+        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait)
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings

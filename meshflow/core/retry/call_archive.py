@@ -9,14 +9,15 @@ Invariant: an end stays until another end replaces it. Whether it holds is decid
 from collections.abc import Iterable, Iterator
 
 from meshflow.core.retry.history import History
-from meshflow.core.run.call_paths import call_path, instance_paths
+from meshflow.core.run.call_paths import call_path, instance_paths, split_root
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
 from meshflow.protocol.graph import OF_LISTS
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import Entry, State, TaskCalled
+from meshflow.protocol.records import Entry, Noted, State, TaskCalled
 from meshflow.protocol.structs import Struct, replace
 
 
@@ -24,7 +25,9 @@ class _LoggedCall(Struct, frozen=False):
     caller: int
     site: str
     is_cleanup: bool
+    is_wait: bool
     open: dict[int, None]
+    turn: int = 0
 
 
 class CallArchive:
@@ -39,6 +42,10 @@ class CallArchive:
         self._run, self._history, self._table = run, history, history.table
         self._logged: dict[int, _LoggedCall] = {}
         """The call of each called task and instance."""
+        self._turn = 0
+        self._waits: dict[int, ValueWait] = {}
+        self._renewed: dict[str, None] = {}
+        """The paths of the roots below which a task has made a new result."""
         self._dags = iter({dag.result: dag for dag in self._table.called.values()}.values())
         self._callers = dict.fromkeys(task.caller for task in self._table.tasks)
         for task in range(len(history.spec.tasks)):
@@ -58,8 +65,11 @@ class CallArchive:
     def read(self, entries: Iterable[Entry]) -> None:
         """Process the next entries of the log."""
         for entry in entries:
+            self._turn += 1
             if isinstance(entry, TaskCalled):
                 self._add_call(entry)
+            elif isinstance(entry, Noted) and entry.wait is not None and entry.task is not None:
+                self._waits[entry.task] = entry.wait
             for row in attempt_rows((entry,), self._logged):
                 if row.is_last:
                     self._add_result(row)
@@ -68,17 +78,21 @@ class CallArchive:
     def _add_call(self, entry: TaskCalled) -> None:
         dag, caller = next(self._dags), self.paths[entry.caller]
         tasks = [each for task in dag.tasks for each in (task, *self._table.instances.get(task, ()))]
-        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, dict.fromkeys(tasks))
+        is_wait = len(tasks) == 1 and bool(dag.tasks[dag.result].wait_name)
+        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks))
+        logged.turn = self._turn if entry.kept_wait else 0
         self._logged.update(dict.fromkeys(tasks, logged))
-        key = "" if len(tasks) > 1 or entry.arguments or dag.result in self._callers else entry.key
+        key = "" if len(tasks) > 1 or is_wait or entry.arguments or dag.result in self._callers else entry.key
         calls, name = self.calls.setdefault(caller, {}), dag.local_names[dag.tasks[dag.result].name]
         known = calls.setdefault(entry.site, EarlierCall(caller, entry.site, name, key))
         if known.key not in ("", entry.key):
             calls[entry.site] = replace(known, key=key, has_ended=False)
+        if entry.kept_wait is None and is_wait:
+            calls[entry.site] = replace(calls[entry.site], has_ended=False, wait=None)
         for task, spec in dag.tasks.items():
             self._set_path(task, f"{call_path(caller, entry.site)}/{dag.local_names[spec.name]}")
             for each in (task,) if spec.splits is None else self._table.instances.get(task, ()):
-                if not spec.is_builtin:
+                if not spec.is_builtin and not spec.wait_name:
                     self._add_task(each, caller, dag.local_names[spec.name])
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
@@ -101,6 +115,8 @@ class CallArchive:
             summary = row.outcome.summary if row.outcome.cause is Cause.REUSED else f"kept: from run {self._run}"
             end = replace(self._history.entry_of(row), value=replace(row.value, holder=NO_NODE))
             end = with_outcome(end, Outcome(Cause.REUSED, summary, input_digest=row.outcome.input_digest))
+        if row.outcome.cause is not Cause.REUSED and not is_cleanup:
+            self._renewed[split_root(path)[0]] = None
         self.tasks[path] = replace(self.tasks[path], code=code, end=end, is_forced=False)
 
     def _note_end(self, row: AttemptRow) -> None:
@@ -110,8 +126,27 @@ class CallArchive:
             return
         logged.open.pop(row.task, None)
         calls = self.calls[self.paths[logged.caller]]
-        if not logged.open and not calls[logged.site].has_ended:
-            calls[logged.site] = replace(calls.pop(logged.site), has_ended=True)
+        if logged.open:
+            return
+        call = calls[logged.site] if calls[logged.site].has_ended else calls.pop(logged.site)
+        if row.state is State.COMPLETED:
+            logged.turn = logged.turn or self._turn
+        if logged.is_wait and row.state is State.COMPLETED and row.task in self._waits:
+            call = replace(call, wait=replace(self._waits[row.task], seq=-1))
+            self._renewed[split_root(call.caller)[0]] = None
+        calls[logged.site] = replace(call, has_ended=True)
+
+    def close(self, with_effects: Iterable[int]) -> None:
+        """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the
+        callers of waits, because an answer also depends on the results before its caller."""
+        waits = [logged.caller for task, logged in self._logged.items() if self._table.spec_of(task).wait_name]
+        for task in dict.fromkeys((*with_effects, *waits)):
+            self.discard(self.paths[task])
+        turns = {(self.paths[logged.caller], logged.site): logged.turn for logged in self._logged.values()}
+        for caller, calls in self.calls.items():
+            for site, call in calls.items() if split_root(caller)[0] in self._renewed else ():
+                turn = turns.get((caller, site), 0)  # Without one, an answer may belong to results that were replaced.
+                calls[site] = replace(call if turn else call.without_answer(), turn=turn)
 
     def logged_tasks(self) -> Iterator[tuple[int, EarlierTask]]:
         """The tasks that the old run itself has called, with their numbers."""

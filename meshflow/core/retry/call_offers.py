@@ -46,6 +46,11 @@ class CallOffers:
                     archive.tasks[task.path] = replace(task, is_forced=True)
                     archive.discard(task.path)
                     yield name, root
+        for caller, calls in archive.calls.items():
+            for site, call in calls.items():
+                if call.wait is not None and call.name in names and (root := self._root(caller)) is not None:
+                    calls[site] = call.without_answer()
+                    yield call.name, root
 
     def _root(self, path: str) -> int | None:
         """The old number of the root; None: the old run has not had this task."""
@@ -134,9 +139,12 @@ class CallOffers:
             tasks.append((task, len(offer)))
             if self._is_open(old.path):
                 yield offer_key(dag_run, task.path), offer
+        changed = self._with_other_inputs()
         for path, by_site in self._archive.calls.items():
             own = [replace(call, caller=_renamed(path, names)) for call in by_site.values()]
             if self._is_open(path):
+                if (root := self._root(path)) is None or history.place(root)[0] in changed:
+                    own = [call.without_answer() for call in own]
                 own = [replace(call, is_unrepeatable=False) for call in own] if may_repeat else own
                 yield order_key(dag_run, own[0].caller), wire.encode(EarlierCalls(tuple(own)))
             calls += own

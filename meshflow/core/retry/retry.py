@@ -437,7 +437,7 @@ class Retry:
             raise self._refusal(f"{problem}; {restart_advice(self._old)}") from problem
 
     def _read_calls(self, dag: OldDag, refused: Sequence[int]) -> Steps[None]:
-        """Tasks that have started dags, or were `refused` one, have done more than their results can stand for."""
+        """`refused` are the tasks that were refused a dag run."""
         name, has_archive = dag.started.name, CALLS in dag.old_spec.reusing
         if not has_archive and not dag.history.table.called:
             return
@@ -449,8 +449,7 @@ class Retry:
             archive.load(wire.decode(EarlierCalls, data))
             page += 1
         yield from self._read_into(name, archive)
-        for task in (*refused, *self._selection.requesters_in(name)):
-            archive.discard(archive.paths[task])
+        archive.close((*refused, *self._selection.requesters_in(name)))
         self._offers[name] = CallOffers(dag, archive)
 
     def _read_into(self, dag_run: str, reader: History | InstanceResults | CallArchive) -> Steps[None]:

@@ -343,6 +343,8 @@ class DagRun(TaskGraph):
         inherited = self.profile_of(self.tasks.shapes[entry.caller])
         self._profiles.update({code: profile or inherited for code, profile in dag.profiles.items()})
         self._append(dag)
+        if entry.kept_wait is not None:
+            self.value_waits[dag.result] = entry.kept_wait
         self._is_tolerant = True
         self.counts.total += len(tasks)
         self.states += [State.WAITING] * len(tasks)

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from meshflow.core.run.call_paths import call_path
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
 from meshflow.protocol.structs import Struct, field
 
@@ -64,6 +65,7 @@ class Call(Struct, frozen=False):
 
     key: str
     caller: int
+    root: int
     path: str
     depth: int
     """The number of callers above its tasks."""
@@ -106,6 +108,10 @@ class TaskCalls:
         """The open called tasks that a stop does not halt."""
         self.changed: dict[int, None] = {}
         """The callers that have ended, or have a newly ended call. The owner empties this."""
+        self.renewed: dict[int, None] = {}
+        """The roots below which a task has made a result, instead of keeping one from before a retry."""
+        self._replayed: dict[int, None] = {}
+        """The kept waits and their callers, which run only to pass an earlier answer on."""
 
     def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> Call:
         """Record a new call of this attempt at the caller."""
@@ -113,6 +119,7 @@ class TaskCalls:
         call = Call(
             key=entry.key,
             caller=entry.caller,
+            root=self.root_of(entry.caller),
             path=call_path(caller_path, entry.site),
             depth=self.depth_of(entry.caller) + 1,
             tasks=range(first, first + count),
@@ -130,7 +137,14 @@ class TaskCalls:
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
         self.cleanups.update({task: None for task, spec in dag.tasks.items() if call.is_cleanup or spec.always})
+        task = dag.result
+        while entry.kept_wait is not None and task in self.of_task:
+            self._replayed[task], task = None, self.of_task[task].caller
         return call
+
+    def root_of(self, task: int) -> int:
+        """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
+        return self.of_task[task].root if task in self.of_task else task
 
     def depth_of(self, task: int) -> int:
         """The number of callers above a task."""
@@ -149,6 +163,8 @@ class TaskCalls:
         if (call := self.of_task.get(end.task)) is None:
             return
         self.cleanups.pop(end.task, None)
+        if call.root not in self.renewed and self._is_new_result(end, self.specs[mapped], call):
+            self.renewed[call.root] = None
         if mapped == call.result:
             self.values[end.task] = end.value
         if end.state not in (State.COMPLETED, State.SKIPPED):
@@ -161,6 +177,12 @@ class TaskCalls:
             self.changed[call.caller] = None
             if not any(self.specs[task].has_files for task in call.tasks):  # A step may have to make its files again.
                 call.payloads = {}
+
+    def _is_new_result(self, end: TaskEnded, spec: TaskSpec, call: Call) -> bool:
+        is_split = spec.splits is not None and end.task in self.specs
+        always_repeats = is_split or call.is_cleanup or spec.always or (spec.is_builtin and not spec.wait_name)
+        is_kept = end.task in self._replayed or (end.facts is not None and end.facts.cause is Cause.REUSED)
+        return end.state in (State.COMPLETED, State.STOPPED) and end.attempt > 0 and not (always_repeats or is_kept)
 
     def supersede_failed(self, task: int) -> None:
         """An attempt at a task has failed (invariant 3)."""

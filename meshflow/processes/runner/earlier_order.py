@@ -10,12 +10,17 @@ class EarlierOrder:
 
     def __init__(self, earlier: EarlierCalls) -> None:
         self.calls = earlier.calls
-        self._ranks = {call.site: rank for rank, call in enumerate(self.calls)}
+        self.ranks = {call.site: rank for rank, call in enumerate(self.calls)}
         self._unrepeatable: dict[str, set[str]] = {}
         """The sites of the unrepeatable calls that were not made again yet, by their names."""
         for call in self.calls:
             if call.is_unrepeatable:
                 self._unrepeatable.setdefault(call.name, set()).add(call.site)
+
+    def results(self) -> list[int]:
+        """The ranks of the calls with results, without waits, in the order of their turns."""
+        ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
+        return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
     def rank(self, name: str, key: str, site: str) -> int | None:
         """The place of a new call in the earlier order of ends; None: it has none.
@@ -23,7 +28,7 @@ class EarlierOrder:
         Raises:
             UsageError: the call may repeat a task with `at_most_once`.
         """
-        if (rank := self._ranks.get(site)) is None:
+        if (rank := self.ranks.get(site)) is None:
             if self._unrepeatable.get(name):
                 raise UsageError(
                     f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from meshflow.processes.runner.earlier_order import EarlierOrder
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCalls
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnd, CallEnds, ReadEnds
 
 
@@ -30,6 +31,8 @@ class EndedCalls:
         self._read = read
         self._changed = threading.Condition()
         self._is_reading = False
+        self._unchecked = self._earlier.results()[::-1]
+        """The ranks of the earlier results for which `kept_wait` has not waited yet."""
         while self._add(answer):
             answer = read(CALL, ReadEnds(self.count))
 
@@ -38,6 +41,21 @@ class EndedCalls:
         with self._changed:
             if (rank := self._earlier.rank(name, key, site)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
+
+    def kept_wait(self, site: str, after: Sequence[str]) -> ValueWait | None:
+        """The answer that this call of `wait_for` has got before a retry. The person has judged the calls in `after`,
+        or else all earlier results. This waits for those calls, so that the owner knows whether they were kept."""
+        calls, rank = self._earlier.calls, self._earlier.ranks.get(site)
+        if rank is None or calls[rank].wait is None:
+            return None
+        for key in after:
+            self.first([key])
+        while not after and self._unchecked and calls[self._unchecked[-1]].turn < calls[rank].turn:
+            if not (key := self.order[self._unchecked[-1]]):  # This call was not made again.
+                return None
+            self.first([key])
+            self._unchecked.pop()
+        return calls[rank].wait
 
     def first(self, keys: Sequence[str]) -> CallEnd:
         """Wait for the first of these calls."""

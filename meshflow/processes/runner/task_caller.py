@@ -123,6 +123,8 @@ class TaskCaller:
         return CallHandle(name, self, identity.key, identity.site)
 
     def _start(self, request: StartCall, data: run_data.RunData) -> str:
+        if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
+            request = replace(request, kept_wait=kept_wait)
         for key in data.blobs.keys() - self._saved_data:
             self._client.save_data(key, memoryview(data.blobs[key]))
             self._saved_data.add(key)
