@@ -195,7 +195,7 @@ def test_wait_sees_the_order_of_a_run_that_was_ended(script, end):
     run = script.submit(SEARCH)
     eventually(lambda: sum(each.state is State.COMPLETED for each in run.view().tasks) >= 10, "ten trials")
     getattr(run, end)()
-    eventually(lambda: any(dag.stopping or dag.state.is_final for dag in run.view().dags.values()), "the stop")
+    eventually(lambda: any(each.state in (State.STOPPED, State.CANCELLED) for each in run.view().tasks), "the stop")
     script.number.unlink()
     finish(run)
     done_count = sum(each.state is State.COMPLETED for each in run.view().tasks)
@@ -207,9 +207,11 @@ def test_wait_sees_the_order_of_a_run_that_was_ended(script, end):
 
 def test_a_child_that_starts_a_dag_runs_again_only_with_its_root(script):
     text = """
-        @workflow(autostart=False)
-        def sub():
-            return draw()
+        from meshflow.models import Dag
+        from meshflow.tasks import PythonTask
+
+        sub = Dag("sub", autostart=False)
+        sub.define({PythonTask("draw", callback=lambda *_: print("draw")): None})
 
         @task
         def starter(*, signal):
