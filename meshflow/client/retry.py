@@ -330,9 +330,9 @@ class _Reloader:
         self.doubts: tuple[str, ...] = ()
         self.file_notes: Sequence[str] = ()
 
-    def revision(self, changes: Mapping[str, Any], *, reads_files: bool = True) -> Revision:
+    def revision(self, changes: Mapping[str, Any], *, reads_files: bool = True, is_dry: bool = False) -> Revision:
         """The submission for the new run. `changes` are arguments that replace those of the old run.
-        `reads_files`: the parameter files of the old run are read again.
+        `reads_files`: the parameter files of the old run are read again. `is_dry`: no folder is marked.
 
         Raises:
             _CannotReload: the origin of the workflow is unknown, or no longer exists.
@@ -349,7 +349,7 @@ class _Reloader:
         declared = Environments(self._old_spec.environment if self._old_spec else "")
         with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
             packed = with_sources(self._pack(submitted, arguments.given, arguments.new), arguments.layers)
-        packed = placed_like(packed, self._old_spec, self._client.mesh)
+        packed = placed_like(packed, self._old_spec, self._client.mesh, is_dry=is_dry)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
@@ -545,7 +545,7 @@ def current_submission(client: "Client", old: RunRecord) -> tuple[Submission | N
     """The current workflow of a run, with its arguments; or None, and the reason. Raises as `_Reloader.revision`."""
     reloader = _Reloader(client, old, old.run)
     try:
-        reloader.revision({}, reads_files=False)
+        reloader.revision({}, reads_files=False, is_dry=True)
     except _CannotReload as problem:
         return None, str(problem)
     return reloader.submission, ""

@@ -61,10 +61,10 @@ def prioritized(submission: Submission, priority: int) -> Submission:
     return dataclasses.replace(submission, spec=replace(submission.spec, priority=priority), dags=dags)
 
 
-def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh) -> Submission:
-    """The submission for the place of an earlier one. Raises: as `check_placement`."""
+def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh, *, is_dry: bool = False) -> Submission:
+    """The submission for the place of an earlier one. `is_dry`: it will not run. Raises: as `check_placement`."""
     _warn_of_repeated_limits(submission)
-    submission = with_folders(submission, mesh, spec)
+    submission = with_folders(submission, mesh, spec, is_dry=is_dry)
     if spec is None or spec.placement is None:
         return submission
     submission = prioritized(submission, spec.priority)
