@@ -13,6 +13,7 @@ from meshflow.pickling.arrays import DeferredCall
 E = TypeVar("E", bound=BaseException)
 
 _MAX_LOGGED_BYTES = 32 * 1024
+_MAX_CALLER_BYTES = 1024 * 1024
 
 USER_ERRORS = (Exception, SystemExit, KeyboardInterrupt)
 """The exceptions of the user's code that are ignored if they cannot be reported. Exceptions that end the process are
@@ -52,6 +53,27 @@ def pickle_for_log(error: BaseException) -> bytes:
 
     data = pickle_error(error, is_allowed) if _lends_class(error) or isinstance(error, TaskFailed) else b""
     return data if len(data) <= _MAX_LOGGED_BYTES else b""
+
+
+def pickle_for_caller(error: BaseException) -> bytes:
+    """The same for a called task, whose caller may compute with the attributes. So the limit is higher. Above it,
+    large attributes are missing instead of None, and a note names them."""
+
+    def is_allowed(data: bytes) -> bool:
+        return len(data) > _MAX_CALLER_BYTES or hide_passwords(text := data.decode("latin-1")) == text
+
+    data = pickle_error(error, is_allowed) if _lends_class(error) or isinstance(error, TaskFailed) else b""
+    if len(data) <= _MAX_CALLER_BYTES:
+        return data
+    with suppress(*USER_ERRORS):
+        small = pickler.loads(pickle_for_log(error))
+        kept = _attributes(small)
+        lost = [name for name, each in _attributes(error).items() if each is not None and kept.get(name) is None]
+        note = f"the error is larger than 1 MiB, so this copy lacks {', '.join(lost) or 'parts of its arguments'}"
+        kept = {name: each for name, each in kept.items() if name not in lost}
+        kept["__notes__"] = [*(getattr(small, "__notes__", None) or ()), note]
+        return pickler.dumps(DeferredCall(rebuilt, type(small), small.args, kept))
+    return b""
 
 
 def unpickle_error(data: bytes) -> BaseException | None:

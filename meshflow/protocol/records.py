@@ -376,7 +376,8 @@ class RunEnded(Struct, tag=66):
 
 
 class Noted(Struct, tag=67):
-    """A message for the user, for example about an unknown name in `limit`. Only `wait` affects the run."""
+    """A message for the user, for example about an unknown name in `limit`. Only `wait` and `call_event` affect the
+    run."""
 
     text: str
     task: int | None = None
@@ -386,6 +387,8 @@ class Noted(Struct, tag=67):
     """The task has begun or ended its wait for a value."""
     sent: SentValue | None = None
     """Only in the inbox of a run."""
+    call_event: str = ""
+    """`FOUND` or `DROPPED` of `task_calls.py`, for the call of the task."""
 
 
 SingleEntry = (

@@ -3,6 +3,7 @@
 Each signal has one encoded request in its argument `request`, and its answer is encoded too.
 """
 
+from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.records import Value
@@ -14,6 +15,14 @@ CALL, AWAIT_CALLS = "call", "await_calls"
 FIRST_ATTEMPT = "/first attempt "
 """Among the forced words of a job, before a number: the attempt that has made the task's first call. The task draws the
 random numbers of that attempt again, so that it finds its calls."""
+
+FOUND, DROPPED = "found", "dropped"
+"""The values of `Noted.call_event`: a later attempt of the caller has made an open call again; the call is cancelled,
+but a later attempt must not get that failure."""
+
+CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
+WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
+"""The dependencies in `CallEnd.files`."""
 
 
 class StartCall(Struct, tag=191):
@@ -39,6 +48,8 @@ class CallStarted(Struct, tag=192):
 
     name: str
     """The name of the task with the result; empty: the run is stopping, and has not started the call."""
+    has_ended: bool = False
+    """Whether an earlier attempt has made the call, and the call has ended."""
 
 
 class ReadEnds(Struct, tag=193):
@@ -58,6 +69,8 @@ class CancelCall(Struct, tag=195):
     """Ends the open tasks of a call. The answer is empty."""
 
     key: str
+    is_dropped: bool = False
+    """Whether the call runs again if a later attempt makes it."""
 
 
 CallRequest = StartCall | ReadEnds | ReadValues | CancelCall
@@ -87,6 +100,10 @@ class CallEnd(Struct, tag=197):
     """As many of these as fit."""
     is_superseded: bool = False
     """Whether the call runs again if it is made again. Then only its place in the order counts."""
+    files: tuple[bytes, ...] = ()
+    """For the call of an earlier attempt: records of the files that the call and the calls below it have used."""
+    is_repeatable: bool = True
+    """With `files`: whether none of these calls has `at_most_once`."""
 
 
 class CallEnds(Struct, tag=198):

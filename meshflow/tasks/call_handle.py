@@ -37,14 +37,26 @@ class CallHandle(TableHandle[T]):
         super().__init__(name, _OF_CALLER, path)
         self._calls, self._key, self._site = calls, key, site
 
-    def result(self) -> T:
+    def result(self, timeout: None = None) -> T:
         """Wait for the call without taking a slot, and return its result. Raises the error of the called task."""
+        if timeout is not None:
+            raise UsageError(
+                f"the .result() of task {self._name!r} takes no timeout; give the task the option, as in "
+                f"TASK.options(timeout={timeout!r})(...), and catch TimeoutError"
+            )
         value: T = PartOf(self._name, self._path).value_in({self._name: self._calls.result(self._key)})
         return value
 
     def cancel(self) -> None:
         """End the call unless it has ended. If the call fails, its caller does not."""
         self._calls.cancel(self._key)
+
+    def done(self) -> NoReturn:
+        """Raises `UsageError`, because a caller that polls would keep the slot that its call needs."""
+        raise UsageError(
+            f"the handle of task {self._name!r} has no .done(); meshflow.wait(handles) gives the handle that ends "
+            "first, and the option timeout= limits the time of a task"
+        )
 
     def __await__(self) -> Generator[Any, None, T]:
         yield from self._calls.ended(self._key).__await__()
@@ -73,7 +85,7 @@ class CallHandle(TableHandle[T]):
     def __reduce__(self) -> NoReturn:
         raise UsageError(
             f"the handle of task {self._name!r} is inside another object; pass or return its .result(), the handle "
-            "itself, or a list, a tuple or a dictionary of handles"
+            "itself, or a plain list, tuple or dict of handles (no subclass, such as a namedtuple or a defaultdict)"
         )
 
     def _refusal(self, what: str, instead: str = "") -> str:

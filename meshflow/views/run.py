@@ -360,7 +360,7 @@ class RunView:
                 return self._claim_dag(dag, self._node_name(node), at)
             case RunEnded():
                 return self._end_dag(dag, entry, at)
-            case Noted(text=text, task=index):
+            case Noted(text=text, task=index, call_event=""):
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

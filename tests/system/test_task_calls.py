@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from meshflow import TaskFailed, task, wait, workflow
+from meshflow import ShellTask, TaskFailed, Volume, task, wait, wait_for, workflow
+from meshflow.errors import UsageError
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State
 from tests.system.real_mesh import eventually, finish, local_mesh
@@ -251,3 +252,138 @@ def test_a_called_task_uses_the_cache(start):
 
 def test_a_handle_is_no_value(start):
     assert "get its value with .result()" in failure(start(lambda: bool(add(1))))
+
+
+def test_polling_and_a_timeout_name_the_way(start):
+    def parent():
+        with pytest.raises(UsageError, match=r"options\(timeout=1\)"):
+            add(1).result(timeout=1)
+        with pytest.raises(UsageError, match=r"meshflow\.wait"):
+            add(1).done()
+        return os.terminal_size((add(1), 2))
+
+    assert "such as a namedtuple" in failure(start(parent))
+
+
+def count_attempt(folder):
+    note.function(folder / "attempts", ".")
+    return len((folder / "attempts").read_text())
+
+
+@task
+def read(path):
+    return path.read_text()
+
+
+def test_a_repeated_caller_repeats_the_calls_whose_files_have_changed(start, tmp_path):
+    setting, counter, volume = tmp_path / "setting", tmp_path / "counter", Volume("files", str(tmp_path))
+    counter.write_text("")
+    copy = ShellTask("copy", "cat setting > copied", inputs=["setting"], outputs=["copied"], volume=volume)
+    echo = ShellTask("echo", "echo $x > out", outputs=["out"], volume=volume)
+    count = task(lambda: counter.write_text(counter.read_text() + "."), name="count")
+
+    def parent():
+        attempt, seen = count_attempt(tmp_path), []
+        setting.write_text("old" if attempt == 1 else "new")
+        for x in range(2):
+            echo(x=x).result()
+            seen += [int((tmp_path / "out").read_text()), count().result()]
+        copy().result()
+        seen += [note(tmp_path / "log", read(setting)).result(), task(lambda: read(setting))().result()]
+        assert attempt == 3
+        return [*seen, (tmp_path / "copied").read_text()]
+
+    assert result(start(parent, retries=2)) == [0, 1, 1, 2, "new", "new", "new"]
+    assert (tmp_path / "log").read_text() == "oldnew"
+
+
+def test_a_changed_file_does_not_repeat_an_at_most_once_task(start, tmp_path):
+    def parent():
+        count_attempt(tmp_path)
+        task(lambda: read.options(at_most_once=True)(tmp_path / "attempts"))().result()
+        raise ValueError
+
+    assert "attempts has changed" in failure(start(parent, retries=1))
+
+
+def test_a_new_draft_needs_a_new_approval(start, tmp_path):
+    def parent():
+        attempt = count_attempt(tmp_path)
+        approved = add(min(attempt, 2), 0).result(), wait_for("ok").result()
+        assert attempt == 3
+        return approved
+
+    run = start(parent, retries=2)
+    for value in "abc":
+        run.send("ok", value)
+    assert result(run) == (2, "b")
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("is_same", [False, True])
+def test_a_value_is_kept_for_a_wait_of_the_current_attempt(start, tmp_path, is_same, is_nested):
+    def ask(draft):
+        add(draft).result()
+        return wait_for("ok")
+
+    def parent():
+        attempt = count_attempt(tmp_path)
+        if attempt == 2:
+            (tmp_path / "restarted").touch()
+            eventually((tmp_path / "sent").exists, "the value")
+        approval = (task(ask) if is_nested else ask)(is_same or attempt)
+        if attempt == 1:
+            raise Diverged(wait_for("failure").result())
+        return approval.result()
+
+    run = start(parent, retries=1)
+    eventually(lambda: run.view().dags and "ok" in tasks_of(run), "the wait")
+    run.send("failure", True)
+    eventually((tmp_path / "restarted").exists, "the second attempt")
+    run.send("ok", 7)
+    (tmp_path / "sent").touch()
+    assert result(run) == 7
+    assert tasks_of(run)["ok"].state is (State.COMPLETED if is_same else State.CANCELLED)
+
+
+def test_only_the_last_cancelled_await_cancels_its_call(start):
+    async def parent():
+        alone, shielded, shared = [add(wait_for(name)) for name in ("late", "go", "go")]
+        other = asyncio.ensure_future(shared)
+        for each in (alone, asyncio.shield(shielded), shared):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(each, 0.01)
+        await asyncio.wait([other, asyncio.ensure_future(fit(1))], return_when=asyncio.FIRST_COMPLETED)
+        return shielded, shared
+
+    run = start(parent)
+    eventually(lambda: run.view().dags and "fit" in tasks_of(run) and tasks_of(run)["fit"].state.is_final, "the awaits")
+    for name in ("late", "go", "go"):
+        run.send(name, 1)
+    assert result(run) == (2, 2)
+    assert tasks_of(run)["add"].state is State.CANCELLED
+
+
+def test_an_awaited_failure_counts_as_read(start):
+    async def parent():
+        with pytest.raises(Diverged):
+            await asyncio.gather(fit(3), fit(add(add(4))))
+
+    result(start(parent))
+
+
+def test_a_large_attribute_of_an_error_is_whole_or_missing(start):
+    @task
+    def diverge(size):
+        error = Diverged()
+        error.best = bytes(size)
+        raise error
+
+    def parent():
+        with pytest.raises(Diverged) as whole:
+            diverge(900_000).result()
+        with pytest.raises(Diverged, match="lacks best") as cut:
+            diverge(2_000_000).result()
+        return len(whole.value.best), hasattr(cut.value, "best")
+
+    assert result(start(parent)) == (900_000, False)

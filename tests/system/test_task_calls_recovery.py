@@ -150,3 +150,35 @@ def test_generated_programs_give_the_results_of_plain_python(tmp_path, first_see
             assert run.result() == plainly(source)[0], source
         assert len(runs) == 6
         assert any(task.attempt > 1 for task in tasks())
+
+
+APPROVAL = """
+import asyncio, os
+from meshflow import task, wait_for, workflow
+
+@task
+async def ask(*, context):
+    try:
+        await asyncio.wait_for(wait_for("hurry"), 0.01)
+    except TimeoutError:
+        approval = wait_for("ok")
+        os.mkdir(f"asked on {context.worker_hostname}")
+        return await approval
+
+@workflow
+def main():
+    return ask()
+"""
+
+
+def test_a_cancelled_await_times_out_again_and_an_orphaned_wait_is_cancelled(tmp_path):
+    with running(tmp_path, "a") as mesh:
+        run = mesh.submit(mesh.write("approval.py", APPROVAL))
+        eventually((mesh.work / "asked on a").exists, "the first wait")
+        mesh.kill("a")
+        mesh.start("b")
+        eventually((mesh.work / "asked on b").exists, "the second wait")
+        (dag,) = run.view().dags.values()
+        assert [task.name for task in dag.tasks if not task.state.is_final] == ["ask", "ok_2"]
+        run.send("ok", 7)
+        assert (finish(run), run.result()) == (State.COMPLETED, 7)

@@ -97,7 +97,8 @@ class Attempts:
 
     def log_end(self, end: TaskEnded) -> list[Effect]:
         """As `end`, but the caller must reschedule the task."""
-        stop, size_bytes = self._fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels) + len(end.needs)
+        stop = self._fold.stop
+        size_bytes = len(end.value.inline) + len(end.error) + len(end.reason + end.labels + end.needs)
         if rows := end.rows or end.new_rows:
             size_bytes += rows_bytes(rows) + sum(map(len, (end.inputs or {}).values()))
         for name in self._scheduler.record(end, size_bytes).unknown_limits:

@@ -14,6 +14,7 @@ from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.call_admission import CallAdmission
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.run.call_files import with_files
 from meshflow.core.run.call_results import describe_end, size_of
 from meshflow.core.run.task_calls import Call, Caller
 from meshflow.errors import MeshflowError, PeerError
@@ -24,10 +25,12 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import State, Stop, TaskEnded
+from meshflow.protocol.records import Noted, State, Stop, TaskEnded
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
+    DROPPED,
+    FOUND,
     CallEnd,
     CallEnds,
     CallRequest,
@@ -57,6 +60,8 @@ class CallHandler:
     ) -> None:
         self.waiters: dict[int, _Waiter] = {}
         """The callers that wait for the end of a call."""
+        self._diverged: dict[int, int] = {}
+        """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
         self._admission = CallAdmission(scheduler.fold, dispatcher, settings)
 
@@ -77,7 +82,10 @@ class CallHandler:
     def _perform(self, request: CallRequest, task: int, caller: Caller) -> CallStarted | CallEnds:
         match request:
             case StartCall():
-                return CallStarted(self._start(request, task, caller))
+                has_ended = request.key in caller.by_key and request.key not in caller.open
+                if caller.restarts:
+                    self._update_orphans(request.key, task, caller)
+                return CallStarted(self._start(request, task, caller), has_ended)
             case ReadEnds(start=0) if CALLS in self._fold.spec.reusing:
                 earlier = order_key(dag_run_name(self._scheduler.log.run), self._fold.path_of(task))
                 return replace(self._ends(caller, 0), earlier=earlier)
@@ -89,6 +97,8 @@ class CallHandler:
                 return CallEnds((describe_end(self._fold, caller.by_key[key], _ANSWER_BYTES, start),))
             case CancelCall(key=key):
                 if key in caller.open:
+                    if request.is_dropped:
+                        self._log_event(caller.open[key], DROPPED)
                     self._cancel(caller.open[key], f"cancelled by task {self._fold.tasks.names[task]!r}")
                 return CallEnds(())
             case _:
@@ -104,13 +114,31 @@ class CallHandler:
             self._scheduler.record(entry, len(entry.spec) + sum(map(len, entry.payloads.values())))
         return self._fold.tasks.names[self._fold.calls.callers[task].by_key[request.key].result]
 
+    def _update_orphans(self, key: str, task: int, caller: Caller) -> None:
+        """A caller that has started again makes a call. The key of a wait covers all calls before the wait, so after a
+        call with a new key, this attempt cannot find an orphaned wait."""
+        calls, is_new = self._fold.calls, key not in caller.by_key and key not in caller.superseded_keys
+        if key in caller.open and calls.is_orphaned(caller.open[key]):
+            self._log_event(caller.open[key], FOUND)
+        elif is_new and self._diverged.get(task) != caller.restarts:
+            self._diverged[task] = caller.restarts
+            orphans = filter(calls.is_orphaned, caller.open.values())
+            for call in [call for call in orphans if all(calls.specs[each].wait_name for each in call.tasks)]:
+                self._log_event(call, DROPPED)
+                self._cancel(call, "cancelled, because its caller has started again and has made other calls")
+
+    def _log_event(self, call: Call, event: str) -> None:
+        self._scheduler.record(Noted(f"its caller has {event} the call", call.result, call_event=event))
+
     def _ends(self, caller: Caller, start: int) -> CallEnds:
         ends: list[CallEnd] = []
         size_bytes = 0
         for position in range(max(0, start), len(caller.ended)):
             if size_bytes >= _ANSWER_BYTES:
                 return CallEnds(tuple(ends), has_more=True)
-            ends.append(describe_end(self._fold, caller.ended[position], _UNASKED_BYTES))
+            end = describe_end(self._fold, call := caller.ended[position], _UNASKED_BYTES)
+            needs_check = self._fold.calls.is_orphaned(call) and not call.is_superseded
+            ends.append(with_files(end, self._fold, call) if needs_check else end)
             size_bytes += size_of(ends[-1])
         return CallEnds(tuple(ends))
 

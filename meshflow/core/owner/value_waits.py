@@ -4,6 +4,7 @@ Invariants:
 1. The beginning and the end of each wait are in the log. So a new owner keeps the deadline, and gives no value twice.
 2. The waits for one name get the values of that name in the order in which the waits have begun.
 3. A wait gets a value that was sent before its deadline, however late the owner reads the inbox, and no later value.
+4. A wait in or below an orphaned call (`core/run/task_calls.py`) neither gets a value nor times out.
 """
 
 import heapq
@@ -42,6 +43,9 @@ class ValueWaits:
         """The values that a retry has brought along, by their contexts. They come first in the inbox."""
         self._unchecked: list[int] = []
         """The waits that were not looked up among these."""
+        self._orphans: dict[int, None] = {}
+        """The waits that have missed their turn (invariant 4)."""
+        self._calls_revision = 0
         self._next_seq = 0
         self._reading_since: float | None = None
         self._read_at = -math.inf
@@ -58,11 +62,15 @@ class ValueWaits:
     def is_holding(self, task: int) -> bool:
         """Whether a value would release the task."""
         waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
-        return task in self._new or any(task == each for _, each in waiting)
+        return task in self._new or task in self._orphans or any(task == each for _, each in waiting)
 
     def entries(self, now: float, wall_offset_s: float) -> Iterator[Noted]:
         """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
         self._wall_offset_s = wall_offset_s
+        if self._calls_revision != self._fold.calls.revision:
+            self._calls_revision = self._fold.calls.revision
+            orphans, self._orphans = self._orphans, {}
+            self._new |= dict.fromkeys(filter(self._take_turn, orphans))
         new, self._new = self._new, {}
         for task in self._states.select(new, AWAITING):
             if task not in self._fold.value_waits:
@@ -74,12 +82,12 @@ class ValueWaits:
             name, _ = self._changed.popitem()
             waiting, values = self._waiting.get(name), self._values.get(name)
             while waiting and values:
-                if self._is_waiting(task := heapq.heappop(waiting)[1]):
+                if self._take_turn(task := heapq.heappop(waiting)[1]):
                     until = self._fold.value_waits[task].until
                     is_late = until is not None and until < min(values[0].at, now + wall_offset_s)
                     yield self._end(task, None if is_late else values.popleft())
         while self._deadlines and (not self._is_waiting(self._deadlines[0][1]) or self._timeout_at() <= self._read_at):
-            if self._is_waiting(task := heapq.heappop(self._deadlines)[1]):
+            if self._take_turn(task := heapq.heappop(self._deadlines)[1]):
                 yield self._end(task, None)
 
     def _repeat_values(self) -> Iterator[Noted]:
@@ -87,6 +95,18 @@ class ValueWaits:
         for task in filter(self._is_waiting, tasks):
             if (batch := self._repeated.pop(self._fold.value_waits[task].context, None)) is not None:
                 yield self._end(task, batch)
+
+    def _take_turn(self, task: int) -> bool:
+        """Whether the wait may end now. An orphaned wait is put aside, unless it cleans up after an ended caller."""
+        if not self._is_waiting(task):
+            return False
+        calls, above = self._fold.calls, task
+        while (call := calls.of_task.get(above)) is not None:
+            above = call.caller
+            if calls.is_orphaned(call) and not (call.is_cleanup and self._fold.states[above].is_final):
+                self._orphans[task] = None
+                return False
+        return True
 
     def _is_waiting(self, task: int) -> bool:
         return self._states.codes[task] == AWAITING and not self._fold.value_waits[task].is_over
@@ -139,6 +159,6 @@ class ValueWaits:
 
     def deadline(self) -> float:
         """When `entries` and `request` are next due without any input."""
-        if self._new:
+        if self._new or (self._orphans and self._calls_revision != self._fold.calls.revision):
             return 0.0
         return self._timeout_at() if self._reading_since is None else math.inf

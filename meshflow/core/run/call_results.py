@@ -37,7 +37,8 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
 def size_of(end: CallEnd) -> int:
     """The approximate size of an end in a message."""
     failure_bytes = len(end.failure.details) + len(end.failure.error) if end.failure else 0
-    return _VALUE_BYTES + failure_bytes + sum(_VALUE_BYTES + len(value.inline) for value in end.values)
+    value_bytes = sum(_VALUE_BYTES + len(value.inline) for value in end.values)
+    return _VALUE_BYTES + failure_bytes + value_bytes + sum(map(len, end.files))
 
 
 def _failure(fold: DagRun, call: Call) -> CallFailure | None:

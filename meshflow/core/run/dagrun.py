@@ -331,6 +331,8 @@ class DagRun(TaskGraph):
                         states[task] = queued
             case Noted(task=int(task), wait=ValueWait() as wait):
                 self.value_waits[task] = wait
+            case Noted(task=int(task), call_event=event) if event:
+                self.calls.note_event(task, event)
             case Claimed() | Noted() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:
@@ -463,6 +465,7 @@ class DagRun(TaskGraph):
         return True
 
     def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
+        self.calls.note_restart(entry.task)
         cause = read_outcome(entry).cause
         if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1
@@ -569,6 +572,7 @@ class DagRun(TaskGraph):
         self.states[task] = State.WAITING
         self.done_count -= 1
         self.calls.note_opened(task, (task,))
+        self.calls.note_restart(task)
         self.counts.reopen(has_instances=bool(self.instances(task)))
         if self.tasks.shapes[task].always and task not in self.calls.specs:
             self._cleanups[task] = None

@@ -7,6 +7,7 @@ Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
 2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
 3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`.
+4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it.
 """
 
 from collections import Counter
@@ -18,6 +19,7 @@ from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
 from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.task_calls import DROPPED
 
 
 class CalledDag(Struct):
@@ -78,6 +80,9 @@ class Call(Struct, frozen=False):
     open_count: int
     has_failure: bool = False
     is_superseded: bool = False
+    is_dropped: bool = False
+    restarts: int = 0
+    """Those of its caller when the call was made, or last found."""
 
 
 class Caller(Struct, frozen=False):
@@ -90,6 +95,8 @@ class Caller(Struct, frozen=False):
     """The number of calls with `at_most_once`, by the local name of their result."""
     first_attempt: int = 0
     """The attempt that has made the first call."""
+    restarts: int = 0
+    superseded_keys: dict[str, None] = field(default_factory=dict)
 
 
 class TaskCalls:
@@ -108,6 +115,10 @@ class TaskCalls:
         """The open called tasks that a stop does not halt."""
         self.changed: dict[int, None] = {}
         """The callers that have ended, or have a newly ended call. The owner empties this."""
+        self.records: dict[int, tuple[float, bytes, tuple[str, ...]]] = {}
+        """For each ended called task with dependencies: the time of its end, its record, and its temporary outputs."""
+        self.revision = 0
+        """Grows when an orphaned call is found, and when a caller ends."""
         self.renewed: dict[int, None] = {}
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self._replayed: dict[int, None] = {}
@@ -132,6 +143,7 @@ class TaskCalls:
         )
         caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
         caller.by_key[call.key] = caller.open[call.key] = call
+        call.restarts = caller.restarts
         if not call.is_repeatable:
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
         self.of_task.update(dict.fromkeys(call.tasks, call))
@@ -150,6 +162,24 @@ class TaskCalls:
         """The number of callers above a task."""
         return self.of_task[task].depth if task in self.of_task else 0
 
+    def is_orphaned(self, call: Call) -> bool:
+        """Whether only earlier attempts of its caller have made the call (invariant 4)."""
+        return call.restarts < self.callers[call.caller].restarts
+
+    def note_restart(self, task: int) -> None:
+        """Any task of the run must start again."""
+        if task in self.callers:
+            self.callers[task].restarts += 1
+
+    def note_event(self, task: int, event: str) -> None:
+        """The log has this `Noted.call_event` for the call of a task."""
+        call = self.of_task[task]
+        if event == DROPPED:
+            call.is_dropped = True
+        else:
+            call.restarts = self.callers[call.caller].restarts
+            self.revision += 1
+
     def note_opened(self, task: int, opened: Sequence[int]) -> None:
         """A task has got these instances, or is open again itself."""
         if (call := self.of_task.get(task)) is not None:
@@ -160,9 +190,12 @@ class TaskCalls:
         """Any task of the run has ended. `mapped` is its mapped task, or the task itself."""
         if end.task in self.callers:
             self.changed[end.task] = None
+            self.revision += 1
         if (call := self.of_task.get(end.task)) is None:
             return
         self.cleanups.pop(end.task, None)
+        if end.dependencies:
+            self.records[end.task] = end.ended_at, end.dependencies, end.temporary.names if end.temporary else ()
         if call.root not in self.renewed and self._is_new_result(end, self.specs[mapped], call):
             self.renewed[call.root] = None
         if mapped == call.result:
@@ -190,4 +223,5 @@ class TaskCalls:
         for call in caller.ended if caller else ():
             if call.has_failure and call.is_repeatable and not call.is_superseded:
                 call.is_superseded = True
+                self.callers[task].superseded_keys[call.key] = None
                 del self.callers[task].by_key[call.key]

@@ -113,7 +113,7 @@ def attempts_of(report: Report | Spooled) -> tuple[Attempt, ...]:
 def size_of(report: Report) -> int:
     """The size of the values and texts in a report, in bytes."""
     if isinstance(report, Finished):
-        size = len(report.value.inline) + len(report.reason) + len(report.labels + report.needs)
+        size = len(report.value.inline + report.error) + len(report.reason) + len(report.labels + report.needs)
         if report.inputs:
             size += sum(map(len, report.inputs.values()))
         size += sum(_ROW_BYTES + len(end.value.inline) + len(end.dependencies) for end in report.kept)

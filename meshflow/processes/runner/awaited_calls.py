@@ -13,6 +13,18 @@ _SETTLING_TURNS = 8
 """The turns of the event loop in which a resumed coroutine can reach its next `await`."""
 
 
+class EndFuture(asyncio.Future[None]):
+    """One await of a call."""
+
+    cancels_call = False
+
+    def cancel(self, msg: object = None) -> bool:
+        """`asyncio.run` cancels all remaining awaits after its loop has stopped. Their calls go on."""
+        if not self.done():
+            self.cancels_call = self.get_loop().is_running()
+        return super().cancel(msg)
+
+
 class AwaitedCalls:
     """The awaited calls of one event loop."""
 
@@ -24,14 +36,18 @@ class AwaitedCalls:
         self._seen_count = 0
         self._is_scheduled = self._is_reading = False
 
-    def ended(self, key: str) -> "asyncio.Future[None]":
+    def ended(self, key: str) -> EndFuture:
         """A future that completes after the call has ended."""
-        future = self._loop.create_future()
+        future = EndFuture(loop=self._loop)
         self._futures.setdefault(key, []).append(future)
         if key in self._ends.ranks:
             heapq.heappush(self._ranks, self._ends.ranks[key])
         self._schedule()
         return future
+
+    def is_awaited(self, key: str) -> bool:
+        """Whether a coroutine still waits for the call."""
+        return not all(future.done() for future in self._futures.get(key, ()))
 
     def _schedule(self) -> None:
         if self._futures and not self._is_scheduled:

@@ -36,6 +36,8 @@ class CallRequests:
         self._bundle, self._settings = bundle, settings
         self._counts: Counter[str] = Counter()
         self._unrepeatable: Counter[str] = Counter()
+        self._made = 0
+        """A digest of the keys of all calls so far, in any order."""
 
     def identify(self, call: WiredCall, fingerprints: Fingerprints) -> Identity:
         """Count a call. Equal calls get different keys."""
@@ -47,7 +49,17 @@ class CallRequests:
         content = repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
+        if any(task._is_wait for task in tasks):  # An approval is only valid for what was made before it.
+            content += str(self._made)
         return Identity(self._counted(content), self._counted(site), self._unrepeatable[result] * is_unrepeatable)
+
+    def note_made(self, key: str) -> None:
+        """The attempt has made or found the call with this key."""
+        self._made ^= int.from_bytes(short_digest(key.encode()).encode(), "big")
+
+    def successor(self, identity: Identity) -> Identity:
+        """The identity under which a call runs again if its end no longer holds."""
+        return identity._replace(key=self._counted(identity.key))
 
     def _counted(self, content: str) -> str:
         digest = short_digest(content.encode(errors="surrogatepass"))

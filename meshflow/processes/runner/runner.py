@@ -43,7 +43,7 @@ from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated, is_retryable
 from meshflow.pickling import buffers, class_states, random_streams
-from meshflow.pickling.error_copies import pickle_for_log
+from meshflow.pickling.error_copies import pickle_for_caller, pickle_for_log
 from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
@@ -376,7 +376,7 @@ class TaskRunner:
             observer.begin()
             ended = self._attempt(self._load(job, name, files), job, name, number, files)
         except BaseException as exc:
-            ended = self._failure(exc)
+            ended = self._failure(exc, is_called=job.called is not None)
             if PROBE in job.forced:
                 ended = _MUST_RUN  # The real attempt will tell.
             elif not self._is_staged:  # Otherwise the paths in the error refer to the task's own folder.
@@ -414,7 +414,7 @@ class TaskRunner:
         )
         return unbuilt.checked(ended, job), started_at, ended_at, is_last
 
-    def _failure(self, exc: BaseException) -> AttemptEnd:
+    def _failure(self, exc: BaseException, *, is_called: bool = False) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
             raise exc
@@ -425,7 +425,8 @@ class TaskRunner:
         if self._running is not None and self._running.retries and not is_retryable(self._retry_on, exc):
             outcome = outcome.as_permanent()
         process_tree.await_sigterm_after(foreign_text(exc))
-        return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=pickle_for_log(exc))
+        error = pickle_for_caller(exc) if is_called else pickle_for_log(exc)
+        return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=error)
 
     def _clean_up(self, took_s: float) -> bool:
         """Report what the user's code has imported and printed. Returns whether the process can take no further job."""

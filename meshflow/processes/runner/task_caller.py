@@ -1,13 +1,13 @@
 """Makes the calls of the running task, and reads their results (`docs/internals/task-calls.md`).
 
 Invariants:
-1. A task completes only after all its calls have ended, and only if it has read or cancelled each one that failed.
+1. A task completes only after all its calls have ended, and only if it has read, awaited or cancelled each failed one.
 2. After `CallsRefused`, the task does not complete, even if its code catches the exception.
 """
 
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -25,7 +25,7 @@ from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
 from meshflow.pickling.error_copies import unpickle_error, with_type_of
 from meshflow.processes.runner.cache_client import AttemptEnd
-from meshflow.processes.runner.call_requests import CallRequests
+from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.node_link import TaskClient
@@ -88,6 +88,7 @@ class TaskCaller:
         """The failed tasks whose errors were raised in this task."""
         self._saved_data: set[str] = set()
         self._awaited: dict[object, AwaitedCalls] = {}
+        self._awaited_keys: set[str] = set()
         self._refusal: CallsRefused | None = None
         self._forwarded = ""
 
@@ -110,41 +111,61 @@ class TaskCaller:
             self._settings.complete_steps(call)
             fingerprints = self._settings.fingerprints()
             identity = self._requests.identify(call, fingerprints)
-            try:
-                self._ends.expect(call.dag.result_task, identity.key, identity.site)
-            except UsageError as refusal:
-                self._refuse(CallsRefused(str(refusal)))
-            if (end := self._ends.by_key.get(identity.key)) is not None:
-                name = end.name
-            else:
-                is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
-                name = self._start(self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup), data)
+            while True:
+                self._expect(call, identity)
+                if (end := self._ends.by_key.get(identity.key)) is None:
+                    is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
+                    request = self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup)
+                    started = self._start(request, data)
+                    end = self._ends.first([identity.key]) if started.has_ended else None
+                if end is None or not self._is_outdated(end):
+                    break
+                identity = self._requests.successor(identity)
+            name = started.name if end is None else end.name
             self._track(identity.key, call)
         return CallHandle(name, self, identity.key, identity.site)
 
-    def _start(self, request: StartCall, data: run_data.RunData) -> str:
+    def _expect(self, call: WiredCall, identity: Identity) -> None:
+        try:
+            self._ends.expect(call.dag.result_task, identity.key, identity.site)
+        except UsageError as refusal:
+            self._refuse(CallsRefused(str(refusal)))
+
+    def _is_outdated(self, end: CallEnd) -> bool:
+        """Whether the call of an earlier attempt must run again."""
+        if not end.files:
+            return False
+        from meshflow.processes.runner.changed_files import first_changed_file  # Few callers need it.
+
+        if (change := first_changed_file(end.files)) and not end.is_repeatable:
+            problem = f"task {end.name!r} has at_most_once or has called such a task, so it cannot run again"
+            self._refuse(CallsRefused(f"{problem}, but its caller has started again, and {change}"))
+        return bool(change)
+
+    def _start(self, request: StartCall, data: run_data.RunData) -> CallStarted:
         if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
             request = replace(request, kept_wait=kept_wait)
         for key in data.blobs.keys() - self._saved_data:
             self._client.save_data(key, memoryview(data.blobs[key]))
             self._saved_data.add(key)
         try:
-            name = self._ask(CallStarted, request).name
+            started = self._ask(CallStarted, request)
         except RequestFailed as refusal:
             self._refuse(CallsRefused(str(refusal)))
-        return name or self._refuse(RunStopping())
+        return started if started.name else self._refuse(RunStopping())
 
     def _track(self, key: str, call: WiredCall) -> None:
         self._unread[key] = None
+        self._requests.note_made(key)
         for earlier in call.arguments.values():
             self._unused_waits.pop(earlier._key, None)
         if all(task._is_wait for task in call.tasks):
             self._unused_waits[key] = None
 
-    def cancel(self, key: str) -> None:
+    def cancel(self, key: str, *, is_dropped: bool = False) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
         if key not in self._ends.by_key:
-            self._ask(CallEnds, CancelCall(key))
+            self._ask(CallEnds, CancelCall(key, is_dropped))
         self._mark_read(key)
 
     # --- results ---
@@ -153,8 +174,8 @@ class TaskCaller:
         """Wait for the first of these calls to end."""
         return self._ends.first(keys).key
 
-    def ended(self, key: str) -> Awaitable[None]:
-        """Completes in the running event loop when the call has ended."""
+    async def ended(self, key: str) -> None:
+        """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
         with _unobserved():
             import asyncio
 
@@ -162,7 +183,14 @@ class TaskCaller:
 
         if (loop := asyncio.get_running_loop()) not in self._awaited:
             self._awaited[loop] = AwaitedCalls(self._ends, loop)
-        return self._awaited[loop].ended(key)
+        self._awaited_keys.add(key)
+        future = self._awaited[loop].ended(key)
+        try:
+            await future
+        except asyncio.CancelledError:
+            if future.cancels_call and not any(each.is_awaited(key) for each in [*self._awaited.values()]):
+                self.cancel(key, is_dropped=True)
+            raise
 
     def result(self, key: str) -> Any:
         """Wait for a call, and return its result. Raises the error of its failed task."""
@@ -219,12 +247,16 @@ class TaskCaller:
             returned = self._resolve(returned)
         for key in [*self._unused_waits]:
             self.cancel(key)
+        for key in self._awaited_keys & self._unread.keys():
+            if (failure := self._mark_read(key).failure) is not None and failure.facts.cause is Cause.RUN_STOPPED:
+                self._refuse(RunStopping())
         for key in [*self._unread]:
             failure = self._ends.first([key]).failure
             if failure is not None and failure.task not in self._handled:
                 error = self._error_of(failure)
                 raise TaskFailed(
                     f"task {failure.task!r} has failed, and its caller has not read its .result(): {failure.summary}"
+                    "; read or .cancel() each handle, also the remaining ones after a caught failure"
                 ) from error
         return returned
 
