@@ -70,7 +70,7 @@ def test_rewording_changes_no_decision_of_the_scheduler(text: str) -> None:
 
 
 def test_values_of_a_later_release_are_decodable() -> None:
-    facts = ["new cause", ["new kind"], [["new topic", "detail"]], "", "new field"]
+    facts = ["new cause", ["new kind"], [["new topic", "detail"]], "", "", "new field"]
     outcome = read_outcome(wire.decode(RunEnded, msgpack.packb([66, ["failed", "why", facts]])))
     assert outcome == Outcome(Cause.UNKNOWN, "why", error=ErrorInfo(), notes=(Note(Topic.UNKNOWN, "detail"),))
 
