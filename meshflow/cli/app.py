@@ -41,6 +41,7 @@ COMMANDS = {
     "register": Entry("register:register", "Save a workflow in the mesh, to submit it later without its files.", WORK),
     "unregister": Entry("register:unregister", "Remove a registered workflow.", WORK),
     "schedule": Entry("schedule:schedule", "Run workflows regularly, at the times of a cron expression.", WORK),
+    "limits": Entry("limits:limits", "Limit how many tasks of all runs use a service, and how often.", WORK),
     "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
     "debug": Entry("debug:debug", "Run one task of a run here, in a debugger, a profiler or a shell.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 from meshflow.cli.base import hint
 from meshflow.core.shortfall import shortfall_among
 from meshflow.errors import WorkflowError
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.records import State
-from meshflow.protocol.resources import cpus_of
+from meshflow.protocol.resources import amounts_of, cpus_of
 from meshflow.session.runs.part import Part, restricted
 from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
 
@@ -36,6 +37,9 @@ class LoneNode:
         dags = restricted(submission, part).dags.values()
         if unmet_needs(dags, mesh) and (unmet := unmet_needs(dags, mesh, _spared(submission, part))):
             raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}")
+        for limit in [limit_of(text) for member in mesh.living() for text in member.limits]:
+            if any(limit.name in amounts_of(task.needs) for task in tasks_with_needs(dags)):
+                hint(f"note: this run counts the limit {limit.name!r} for itself; to share it, use meshflow submit")
         slots = max(member.slots for member in mesh.living())
         wide = [task for task in tasks_with_needs(dags) if cpus_of(task.needs) > slots]
         if wide:

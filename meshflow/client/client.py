@@ -36,6 +36,7 @@ __all__ = ["Client", "PageClient", "given_config"]
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert, AlertOptions
     from meshflow.client.http_client import PageRun
+    from meshflow.client.limits import Limits
     from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.core.notices import Notice
@@ -127,6 +128,13 @@ class Client(Session):
         from meshflow.client.schedules import Schedules
 
         return Schedules(self)
+
+    @property
+    def limits(self) -> "Limits":
+        """The limits that all runs and calls of the mesh share."""
+        from meshflow.client.limits import Limits
+
+        return Limits(self.mesh)
 
     def on(
         self,

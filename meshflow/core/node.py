@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Unpack
 
 from meshflow.core.lifetime import Lifetime
+from meshflow.core.limits.mesh_limits import LimitPurpose, MeshLimits
 from meshflow.core.membership.membership import MemberFields, Membership
 from meshflow.core.membership.relaying import pass_on
 from meshflow.core.membership.view import is_living
@@ -29,9 +30,18 @@ from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
 from meshflow.ids import NodeId, RunId, calls_of, client_of, is_calls, workflow_of
-from meshflow.protocol.asks import NodeRegistration, OwnerLookup, PauseCheck, PendingAsks, RelayedRequest, RunAdmission
+from meshflow.protocol.asks import (
+    LimitScan,
+    NodeRegistration,
+    OwnerLookup,
+    PauseCheck,
+    PendingAsks,
+    RelayedRequest,
+    RunAdmission,
+)
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, BlobsWanted
+from meshflow.protocol.catalog import LIMITS
 from meshflow.protocol.client_messages import (
     AskStatus,
     Drain,
@@ -83,6 +93,7 @@ from meshflow.protocol.messages import (
     Wanted,
     Work,
 )
+from meshflow.protocol.permits import PermitsGranted, PermitsWanted
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.replicas import Replica
@@ -149,7 +160,8 @@ class Node:
         self._registry = NodeRegistry(self._asks, self.membership, names, pulses, settings.register_s, now)
         self._standing = Standing(self.membership, self._registry, self._runs, now)
         self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
-        self.timers = Timers(self.membership, self._upkeep, self.inventory)
+        self._limits = MeshLimits(self.membership, self._asks, self.bookings.permits, pulses.has_ended, now)
+        self.timers = Timers(self.membership, self._upkeep, self.inventory, self._limits)
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
         self._refresh_members()
@@ -308,6 +320,8 @@ class Node:
                     self.bookings.wanted(sender, wants, now)
             case Booked(needs=needs):
                 self._runs.dispatcher.with_needs.booked(sender, needs)
+            case PermitsWanted() | PermitsGranted():
+                self._limits.handle(sender, message, now)
             case _:
                 return self._handle_run(sender, message, now)
         return []
@@ -353,6 +367,8 @@ class Node:
                 return [*self._clients.forward(message, now)]
             case AskStatus(number=number, paused_run=paused) if paused is not None:
                 return [self._asks.ask(PauseCheck(sender, number), LoadRun(paused))]
+            case AskStatus(number=number, reloads_limits=True):
+                return [self._asks.ask(LimitScan(sender, number), LIMITS.all())]
             case AskStatus(number=number, with_demand=True):
                 return [Send(sender, replace(self.status_at(now, number), demand=self._runs.demand))]
             case AskStatus(number=number):
@@ -387,6 +403,8 @@ class Node:
                 if record is not None and record.owner is not None:
                     self._check_owner(record.owner, now)
                 return effects
+            case _ if isinstance(purpose, LimitPurpose):
+                return self._limits_answered(purpose, answers, now)
             case PauseCheck(to=to, number=number):
                 if isinstance(answers[0], RunRecord):
                     self._runs.note_pause(answers[0])
@@ -394,6 +412,15 @@ class Node:
             case _:
                 effects = self._runs.answered(purpose, answers, now)
                 return self._obey_pauses() + effects if self._runs.has_new_pause else effects
+
+    def _limits_answered(self, purpose: LimitPurpose, answers: Sequence[object], now: float) -> list[Effect]:
+        before = self.membership.me
+        effects = self._propagate(self._limits.answered(purpose, answers, now), now)
+        if self.membership.me is not before:
+            self._refresh_members()
+        if isinstance(purpose, LimitScan) and purpose.to is not None:
+            effects.append(Send(purpose.to, self.status_at(now, purpose.number)))
+        return effects
 
     def _obey_pauses(self) -> list[Effect]:
         self._runs.has_new_pause = False
@@ -496,7 +523,7 @@ class Node:
         and at `deadline`."""
         effects: list[Effect] = []
         for machine in self.timers.due(now):
-            effects += self._propagate(machine.flush(now), now)
+            effects += self.perform(self._propagate(machine.flush(now), now))
         effects += self._update_standing(now)
         if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)

@@ -26,6 +26,7 @@ from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.lifetime import cut_lead_s, longest_task_s
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import Member, PoolOffer
 from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import CPUS, DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, lacking, to_text
@@ -132,7 +133,22 @@ def demand_of(statuses: Sequence[NodeStatus]) -> Demand:
             demand[queue, needs] += count
     for calls in dict.fromkeys(calls for status in statuses for calls in status.calls):
         demand[calls.queue, calls.needs] += 0 if calls.needs_permanent_node else calls.waiting_count
-    return demand
+    return _within_limits(demand, statuses)
+
+
+def _within_limits(demand: Counter[tuple[str, str]], statuses: Sequence[NodeStatus]) -> Demand:
+    """Every node has the limits of the mesh, but further nodes help only the jobs that these limits let run."""
+    limits = [limit_of(text) for status in statuses for text in status.member.limits]
+    room = {limit.name: limit.concurrency or limit.starts for limit in limits}
+    for needs in [needs for status in statuses for _, needs, _ in status.booked] if room else ():
+        room |= {name: room[name] - count for name, count in amounts_of(needs).items() if name in room}
+    allowed = Counter[tuple[str, str]]()
+    for (queue, needs), count in demand.items():
+        shared = {name: amount for name, amount in amounts_of(needs).items() if name in room and amount}
+        jobs = max(0, min([count, *(room[name] // amount for name, amount in shared.items())]))
+        room |= {name: room[name] - jobs * amount for name, amount in shared.items()}
+        allowed[queue, to_text({**amounts_of(needs), **dict.fromkeys(shared, 0)}) if shared else needs] += jobs
+    return allowed
 
 
 def jobs_wanted(pools: Sequence[Pool], demand: Demand) -> dict[str, int]:

@@ -21,11 +21,21 @@ from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.inbox import ValueWait
-from meshflow.protocol.limits import limit_of
+from meshflow.protocol.limits import Limit, limit_of
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking, size_text
+from meshflow.protocol.resources import (
+    CPUS,
+    DURATION,
+    MEMORY,
+    Amounts,
+    amount_text,
+    amounts_of,
+    cpus_of,
+    lacking,
+    size_text,
+)
 from meshflow.protocol.structs import Struct, replace
 from meshflow.protocol.waits import Mismatch, TaskState, Waits
 
@@ -198,6 +208,13 @@ class Booking(NamedTuple):
     needs: str
     is_lending: bool = False
     """Whether it waits for other work, which may have its cpus meanwhile."""
+    run: str = ""
+    """Its workflow run; empty for a call."""
+
+    @property
+    def title(self) -> str:
+        """The task with its run, for people."""
+        return f"{self.task} of run {self.run}" if self.run else self.task
 
 
 class Node(NamedTuple):
@@ -228,6 +245,8 @@ class Node(NamedTuple):
     """The dag runs and numbers of the running tasks that wait for other work."""
     progress: Mapping[tuple[RunId, int], tuple[float, float]] = {}
     """Done and total (0: unknown) of the running tasks that report these."""
+    limits: tuple[str, ...] = ()
+    """As in `Member`. `resources` includes them."""
 
     @property
     def busy_slots(self) -> int:
@@ -370,7 +389,8 @@ def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since:
     from meshflow.core.shortfall import shortfall  # Few runs need it.
 
     present = [(node.name, node.resources) for node in able]
-    if lack := shortfall(needs, queue, present, pools):
+    limits = dict.fromkeys(text for node in nodes for text in node.limits)
+    if lack := shortfall(needs, queue, present, pools, limits):
         return Reason("no_node_with_resource", subject, f"waits: it {lack.text}", since, fix=lack.fix)
     if pools and shortfall(needs, queue, present):
         return _of_pools([pool for pool in pools if not shortfall(needs, queue, (), [pool])], subject, since)
@@ -378,14 +398,30 @@ def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since:
     fitting = [node for node in able if node.resources and not lacking(amounts, amounts_of(node.resources))]
     lacks = [(lacking({**amounts, CPUS: min(cpus_of(needs), node.slots)}, node.free()), node) for node in fitting]
     names, node = min(lacks, key=lambda each: len(each[0]))
+    if text := _of_mesh_limits(amounts, [*map(limit_of, limits)], nodes, has_room=not names):
+        return Reason("limit_reached", subject, text, since, fix="meshflow limits")
     if not names or (names == [CPUS] and cpus_of(needs) == 1):
         return of_queue(queue, subject, [node], since)
     users = [each for each in node.bookings if any(name != CPUS and name in amounts_of(each.needs) for name in names)]
     wanted = " and ".join(amount_text(name, amounts.get(name, 1)) for name in names)
-    text = f"waits for {wanted}: on {node.name} in use by {format_names([each.task for each in users] or node.running)}"
+    text = (
+        f"waits for {wanted}: on {node.name} in use by {format_names([each.title for each in users] or node.running)}"
+    )
     if parents := [each.task for each in users if each.is_lending]:
-        text += f"; {format_names(parents)} keeps it while it waits for other tasks, so these must not need it too"
+        text += f"; {format_names(parents)} keeps it while it waits for other tasks"
     return Reason("resource_busy", subject, text, since)
+
+
+def _of_mesh_limits(needs: Amounts, limits: Sequence[Limit], nodes: Sequence[Node], *, has_room: bool) -> str:
+    """The limit for which a task waits; empty: none. A task that a node has room for can only lack a permit."""
+    texts = []
+    for limit in [each for each in limits if each.name in needs]:
+        holders = [(each, node) for node in nodes for each in node.bookings if limit.name in amounts_of(each.needs)]
+        held_by = format_names([f"{each.title} on {node.name}" for each, node in holders])
+        texts.append(f"the limit {limit.name!r} of the mesh ({limit.describe()}){held_by and f', held by {held_by}'}")
+        if 0 < limit.concurrency < needs[limit.name] + sum(amounts_of(each.needs)[limit.name] for each, _ in holders):
+            return f"waits for {texts[-1]}"
+    return f"waits for {' or '.join(texts)}" if texts and has_room else ""
 
 
 def _of_pools(fitting: Sequence[PoolOffer], subject: str, since: float | None) -> Reason:

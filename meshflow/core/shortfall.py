@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from typing import NamedTuple
 
+from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import Member, PoolOffer
 from meshflow.protocol.resources import (
     BUILT_IN,
@@ -16,8 +17,10 @@ from meshflow.protocol.resources import (
     amount_text,
     amounts_of,
     lacking,
+    pools_of,
     size_text,
     total_of,
+    with_limits,
 )
 
 
@@ -31,11 +34,20 @@ class Shortfall(NamedTuple):
 
 
 def shortfall(
-    needs: str, queue: str, nodes: Sequence[tuple[str, str]], pools: Sequence[PoolOffer] = ()
+    needs: str,
+    queue: str,
+    nodes: Sequence[tuple[str, str]],
+    pools: Sequence[PoolOffer] = (),
+    limits: Iterable[str] = (),
 ) -> Shortfall | None:
     """`nodes` are the names and resources of those that serve the queue. None: one of them fits, or the jobs of one of
-    the `pools` do."""
+    the `pools` do. `limits` are as in `Member`."""
     amounts = amounts_of(needs)
+    for limit in map(limit_of, limits):
+        if 0 < limit.concurrency < (count := amounts.get(limit.name, 0)):
+            rate = f" --rate {limit.rate}" if limit.starts else ""
+            text = f"needs {limit.name}={count}, but the limit of the mesh is {limit.concurrency}"
+            return Shortfall(text, f"meshflow limits set {limit.name} {count}{rate}")
     jobs = {f"in a job of pool {pool.name!r}": pool for pool in pools if queue in pool.queues}
     nodes = [*((name, pool.resources) for name, pool in jobs.items()), *nodes]
     missing = [(lacking(amounts, amounts_of(has)), name, amounts_of(has)) for name, has in nodes if has]
@@ -61,8 +73,9 @@ def shortfall(
 def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortfall | None:
     """The same for these living members."""
     able = [member for member in members if not member.is_draining]
-    serving = [(member.name, member.resources) for member in able if queue in member.queues]
-    return shortfall(needs, queue, serving, [pool for member in able for pool in member.pools])
+    limits = [text for member in able for text in member.limits]
+    serving = [(member.name, with_limits(member.resources, member.limits)) for member in able if queue in member.queues]
+    return shortfall(needs, queue, serving, [pool for member in able for pool in pools_of(member)], limits)
 
 
 def kept_by_parent(needs: str, queue: str, granted: str, members: Sequence[Member]) -> str:
@@ -73,6 +86,9 @@ def kept_by_parent(needs: str, queue: str, granted: str, members: Sequence[Membe
     fitting = [
         member for member in members if queue in member.queues and not lacking(amounts_of(needs), total_of(member))
     ]
+    for limit in map(limit_of, homes[0].limits if homes else ()):
+        if limit.name in kept and 0 < limit.concurrency < kept[limit.name] + amounts_of(needs).get(limit.name, 0):
+            return amount_text(limit.name, amounts_of(needs).get(limit.name, 0))
     if len(homes) != 1 or fitting != homes:
         return ""
     left = {name: count - kept.get(name, 0) for name, count in total_of(homes[0]).items()}

@@ -28,6 +28,7 @@ from meshflow.protocol.graph import (
     check_graph,
     compact,
 )
+from meshflow.protocol.resources import has_named
 from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
@@ -288,7 +289,7 @@ def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> 
         follows=() if task.job_need_functions else task.follows,  # The functions need the elements.
         skip_failed=task.skips_failed,
         always=task.runs_always,
-        needs=task.job_needs[:],
+        needs=(needs := task.job_needs[:]),
         needs_code=_needs_code(task) if task.job_need_functions else "",
         row_count=task._count_rows(),
         resumes=task._job_resumes,
@@ -303,6 +304,7 @@ def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> 
         wait_name=task._wait_name,
         wait_s=task._wait_s,
         wait_type=task._wait_type,
+        may_lend=bool(needs) and has_named(needs) and task._has_callees(),
     )
 
 

@@ -250,6 +250,10 @@ class BaseTask:
         if self._job_limit:
             self._job_limit = limit_of(self._job_limit)._replace(name=name).text
 
+    def _has_callees(self) -> bool:
+        """Whether its code refers to tasks that it may call."""
+        return False
+
     @property
     def _settle_s(self) -> float:
         """For its rate: the time from the start of its code within which it is taken to reach its service."""

@@ -125,6 +125,23 @@ class ScheduledCreation(Purpose):
     run: RunId
 
 
+class LimitScan(Purpose):
+    """Reads the limits of the mesh. A client that has asked for this then gets the status under its number."""
+
+    to: NodeId | None = None
+    number: int = 0
+
+
+class LedgerLookup(Purpose):
+    """Reads the ledger of the permits, perhaps after claiming it."""
+
+
+class LedgerWrite(Purpose):
+    """Writes that ledger, for the counter of this epoch."""
+
+    epoch: int
+
+
 class PendingAsks:
     """Creates tokens, and remembers the purpose of each."""
 

@@ -8,7 +8,9 @@ module knows which field of the record holds what. It makes requests and reads t
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from meshflow.ids import RunId
+from meshflow.ids import NodeId, RunId, short_digest
+from meshflow.protocol.limits import Limit, limit_of
+from meshflow.protocol.permits import LEDGER, Ledger
 from meshflow.protocol.records import RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, RemoveRun, UpdateRun
 from meshflow.protocol.structs import msgspec, replace
@@ -176,6 +178,47 @@ def change_pool(id: RunId, epoch: int, pool: "Pool | None" = None) -> UpdateRun:
 def pools_in(answer: object) -> list[Entry["Pool"]]:
     """As `POOLS.read`, but from the oldest, which is the order in which pools share the demand."""
     return sorted(POOLS.read(answer), key=lambda each: (each.created_at, each.id))
+
+
+# --- limits of the mesh, and the ledger of their permits ---
+
+LIMITS = Kind[Limit](RunId("limits"), lambda record: limit_of(record.reason), lambda limit: {"reason": limit.text})
+
+
+def limit_id(name: str) -> RunId:
+    """The id of the limit with this name."""
+    return RunId(short_digest(f"limit/{name}".encode())[:24])
+
+
+def set_limit(limit: Limit, at: float) -> tuple[CreateRun, UpdateRun]:
+    """Creates or replaces a limit."""
+    id = limit_id(limit.name)
+    return LIMITS.put(id, limit.name, limit, at), UpdateRun(id, 0, **LIMITS.fields_of(limit))
+
+
+class StoredLedger(NamedTuple):
+    """The ledger, with the node that has claimed it last."""
+
+    counter: str = ""
+    ledger: Ledger = Ledger()
+
+
+def _ledger(record: RunRecord) -> StoredLedger:
+    ledger = msgspec.json.decode(record.reason, type=Ledger) if record.reason else Ledger()
+    return StoredLedger(record.owner or "", ledger)
+
+
+LEDGERS = Kind[StoredLedger](RunId("ledgers"), _ledger, is_named=False)
+
+
+def claim_ledger(epoch: int, node: NodeId) -> tuple[CreateRun, UpdateRun, LoadRun]:
+    """Raises the epoch of the ledger, unless it is higher, and then asks for the ledger."""
+    return LEDGERS.put(LEDGER, "", StoredLedger(), 0.0), UpdateRun(LEDGER, epoch, owner=node), load(LEDGER)
+
+
+def write_ledger(epoch: int, ledger: Ledger) -> UpdateRun:
+    """Replaces the ledger. The answer tells whether the epoch was still valid."""
+    return UpdateRun(LEDGER, epoch, reason=msgspec.json.encode(ledger).decode())
 
 
 # --- schedules and watches ---

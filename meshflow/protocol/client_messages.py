@@ -66,6 +66,8 @@ class AskStatus(Struct, tag=23):
     with_demand: bool = False
     paused_run: RunId | None = None
     """Before you answer, read the record of this workflow run, and obey its pause."""
+    reloads_limits: bool = False
+    """Before you answer, read the limits of the mesh."""
 
 
 class AskVitals(Struct, tag=54):

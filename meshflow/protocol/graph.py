@@ -108,6 +108,8 @@ class TaskSpec(NamedTuple):
     """The name of the type that the value must have; empty: any."""
     is_wired: bool = False
     """Whether a call has created it, as in a workflow function, so that each argument from a task is an edge."""
+    may_lend: bool = False
+    """Whether it needs named resources, and refers to tasks that it may call."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -1,8 +1,12 @@
-"""The options `concurrency` and `rate` of a task. Tasks of a dag run with the same text share the limit."""
+"""A limit of the mesh, or the options `concurrency` and `rate` of a task. Tasks of a dag run with the same text share
+such options."""
 
 import sys
 from functools import lru_cache
 from typing import NamedTuple
+
+MAX_LIMITS = 24
+"""The number of limits in a mesh. They are a part of each member's record."""
 
 BEGIN = "begin"
 """The signal of a task with a limit, right before its code runs. Its `settle_s` is the time within which it will have
@@ -16,12 +20,18 @@ class Limit(NamedTuple):
     starts: int
     period_s: float
     name: str
-    """That of the function or step, which is the same for all its calls."""
+    """That of the limit of the mesh; or that of the function or step, which is the same for all its calls."""
 
     @property
     def text(self) -> str:
         """For `TaskSpec.limit`. Equal limits have one object."""
         return sys.intern(" ".join(map(str, self)))
+
+    @property
+    def rate(self) -> str:
+        """As users write it; empty: there is none."""
+        period = {1.0: "s", 60.0: "m", 3600.0: "h", 86400.0: "d"}.get(self.period_s, f"{self.period_s:g}s")
+        return f"{self.starts}/{period}" if self.starts else ""
 
     def describe(self) -> str:
         """For people."""

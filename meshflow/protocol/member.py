@@ -110,6 +110,8 @@ class Member(Struct, tag=46):
     """A digest of the packages that it had at its start (`software.py`)."""
     ailment: str = ""
     """What keeps it from working, for people; it follows its name in a sentence. Empty: it is well."""
+    limits: tuple[str, ...] = ()
+    """The limits of the mesh for which it gets permits, each as in `Limit.text`."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

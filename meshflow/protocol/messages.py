@@ -29,6 +29,7 @@ from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.outcomes import OutcomeFacts
+from meshflow.protocol.permits import PermitsGranted, PermitsWanted
 from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import AskFit, FitAnswer
@@ -420,4 +421,6 @@ Message = (
     | Piece
     | AskFit
     | FitAnswer
+    | PermitsWanted
+    | PermitsGranted
 )

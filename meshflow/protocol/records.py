@@ -318,6 +318,8 @@ class TaskCalled(Struct, tag=190):
     """Whether its tasks run after a stop, and after the end of their caller."""
     kept_wait: ValueWait | None = None
     """For `wait_for` in a retry: the answered wait of the earlier run, so that the task does not wait."""
+    lent: str = ""
+    """The named resources of its callers, which its tasks borrow (`resources.py`)."""
 
 
 class StopAsked(Struct, tag=63):

@@ -2,13 +2,19 @@
 
 In messages and records they are a *text*, such as `cpus=4 memory=1073741824 detector=1`. Equal amounts have equal
 texts, and that of a plain task is empty, so it costs one byte and no work.
+
+`detector^KEY=1` is *borrowed* from the calling attempt with this key, which holds the detector. On its node, the text
+of a job also names its *units* of named resources (`detector#0`), and the period of its rate (`~60.0`).
 """
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from types import MappingProxyType
 
-from meshflow.protocol.member import Member
+from meshflow.ids import RunId, short_digest
+from meshflow.protocol.limits import limit_of
+from meshflow.protocol.member import Member, PoolOffer
+from meshflow.protocol.structs import replace
 
 CPUS = "cpus"
 MEMORY = "memory"
@@ -23,7 +29,7 @@ Amounts = Mapping[str, int]
 
 MAX_AMOUNT = 1 << 60
 
-_DEVICES = " @"
+_DEVICES, _BORROWED, _UNIT, _PERIOD = " @", "^", "#", "~"
 
 _UNITS = ("bytes", "KB", "MB", "GB", "TB", "PB")
 
@@ -47,8 +53,71 @@ def cpus_of(text: str) -> int:
 
 
 def total_of(member: Member) -> Amounts:
-    """All that a node has. It is nothing for a node of version 0.1.0."""
-    return amounts_of(member.resources)
+    """All that a node has, with the limits of the mesh. It is nothing for a node of version 0.1.0."""
+    return amounts_of(with_limits(member.resources, member.limits) if member.limits else member.resources)
+
+
+@lru_cache(maxsize=1024)
+def with_limits(text: str, limits: tuple[str, ...]) -> str:
+    """These resources, and the limits of `Member.limits`, which every node may use up."""
+    shared = {limit.name: limit.concurrency or MAX_AMOUNT for limit in map(limit_of, limits)}
+    return to_text({**shared, **amounts_of(text)}) if shared else text
+
+
+def pools_of(member: Member) -> tuple[PoolOffer, ...]:
+    """Its pools, with the limits that their nodes will have."""
+    return tuple([replace(pool, resources=with_limits(pool.resources, member.limits)) for pool in member.pools])
+
+
+def base_name(name: str) -> str:
+    """The name of a resource without its lender."""
+    return name.partition(_BORROWED)[0]
+
+
+def has_named(text: str) -> bool:
+    """Whether a text has any resource that is not built in."""
+    return any(name not in BUILT_IN for name in amounts_of(text))
+
+
+def lent_by(run: RunId, task: int, attempt: int, needs: Amounts) -> dict[str, int]:
+    """The named resources of an attempt with these needs, under the names by which its calls borrow them."""
+    named = {base_name(name): count for name, count in needs.items() if name not in BUILT_IN}
+    key = short_digest(f"{run} {task} {attempt}".encode())[:16] if named else ""
+    return {f"{name}{_BORROWED}{key}": count for name, count in named.items()}
+
+
+def borrowing(needs: str, lent: str) -> str:
+    """The needs of a task whose callers lend these resources."""
+    own = amounts_of(needs)
+    names = {base_name(name): name for name, count in amounts_of(lent).items() if own.get(base_name(name), 0) <= count}
+    return to_text({names.get(name, name): count for name, count in own.items()})
+
+
+def declared(needs: str) -> str:
+    """The needs as their task has declared them, without lenders."""
+    if _BORROWED not in needs:
+        return needs
+    return to_text({base_name(name): count for name, count in amounts_of(needs).items()})
+
+
+def unit(name: str, index: int) -> str:
+    """One unit of a named resource."""
+    return f"{name}{_UNIT}{index}"
+
+
+def units_of(text: str) -> list[str]:
+    """The units in the text of a job on its node."""
+    return [word for word in text.split() if _UNIT in word]
+
+
+def with_period(text: str, period_s: float) -> str:
+    """The text of a job under a rate of the mesh with this period; 0: it is under none."""
+    return f"{text} {_PERIOD}{period_s}" if period_s else text
+
+
+def period_of(text: str) -> float:
+    """The period in such a text."""
+    return next((float(word[1:]) for word in text.partition(_DEVICES)[0].split() if word[0] == _PERIOD), 0.0)
 
 
 def with_devices(text: str, devices: Sequence[str]) -> str:

@@ -24,6 +24,9 @@ CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.
 WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
 """The dependencies in `CallEnd.files`."""
 
+MAY_LEND = "/may lend"
+"""In the `forced` of a job: see `TaskSpec.may_lend`."""
+
 
 class StartCall(Struct, tag=191):
     """Add the tasks of a call to the dag run, unless the caller has a call with this key. The answer is `CallStarted`.

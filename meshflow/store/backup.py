@@ -20,6 +20,7 @@ from meshflow.errors import PeerError, UsageError
 from meshflow.ids import KEYSPACE
 from meshflow.protocol import wire
 from meshflow.protocol.catalog import POOLS
+from meshflow.protocol.permits import LEDGER
 from meshflow.protocol.requests import Append, CreateRun, RegisterNode
 from meshflow.protocol.structs import replace
 from meshflow.store.export import Item, is_workflow_run
@@ -78,6 +79,8 @@ def without_members(items: Iterable[Item], known: Container[str]) -> Iterator[It
         match item:
             case Append(batch=batch) if batch.run == KEYSPACE:
                 pass  # It names the host that has founded the keyspace, whose vote every later keeper would need.
+            case CreateRun(record=record) if record.run == LEDGER:
+                pass  # Its permits belong to the former nodes.
             case RegisterNode(node=node):
                 yield from () if node in known else [replace(item, address="")]  # Logs need its name.
             case CreateRun(record=record) if pools := POOLS.read(record):

@@ -12,7 +12,7 @@ from typing import Any, Unpack
 from meshflow.core.caller.call_batches import Repeats
 from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError
-from meshflow.models import task_notes
+from meshflow.models import job_needs, task_notes
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -24,6 +24,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.limits import limit_of
+from meshflow.protocol.resources import period_of
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -72,7 +73,10 @@ class CallsTask(BaseTask):
         **kwargs: object,
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
-        delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s)
+        period_s = period_of(job_needs.granted) if self.job_needs else 0.0
+        if period_s and len(calls_of(self.name)) > 1:
+            raise UsageError("map_durable needs a limit with a rate, which counts tasks; leave out calls_per_task")
+        delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s, period_s)
         repeats = Repeats(self.retries, delay_s, self.backoff, self._retry_on) if self._repeats_errors else None
         results, note = flat_results(self._function, self._calls, repeats)
         if note:
@@ -110,7 +114,8 @@ def calls_dag(
     calls = [dump_arguments(row, keywords, uses=[]) for row in rows]
     if values.get("rate") and (calls_per_task or 1) > 1:
         raise UsageError("map_durable has a rate, which counts tasks; leave out calls_per_task")
-    usual_count = 1 if values.get("timeout") or values.get("rate") else min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
+    is_single = values.get("timeout") or values.get("rate") or values.get("needs")
+    usual_count = 1 if is_single else min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
     max_calls = values["calls_per_task"] or usual_count
     tasks: list[BaseTask] = []
     first = 0

@@ -43,6 +43,11 @@ class FunctionStep(Step):
         super().__init__(name, **options)
         self._function = function
 
+    def _has_callees(self) -> bool:
+        from meshflow.tasks.callees import find_callees  # Few tasks have named resources.
+
+        return bool(find_callees([self], ""))
+
     def _set_env(self, env: dict[str, str]) -> None:
         super()._set_env(env)
         vars(self).pop("_job_env", None)

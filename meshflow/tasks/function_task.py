@@ -87,6 +87,11 @@ class DecoratedTask(WiredTask):
         if env:
             self._job_env = TaskVariables({name: str(env[name]) for name in sorted(env)})
 
+    def _has_callees(self) -> bool:
+        from meshflow.tasks.callees import find_callees  # Few tasks have named resources.
+
+        return bool(find_callees([self], ""))
+
     @property
     def returns_result(self) -> bool:
         """The result of a function that no other task uses is a result of the run."""

@@ -45,7 +45,9 @@ class NodeReport(Struct):
     def resources(self) -> dict[str, tuple[int, int]]:
         """What it has besides slots and time: by name, the amount that its tasks have, and all of it."""
         booked = [amounts_of(needs) for _, needs, _ in self.status.booked] if self.status else []
-        total = {name: count for name, count in total_of(self.member).items() if name not in (CPUS, DURATION)}
+        total = {
+            name: count for name, count in amounts_of(self.member.resources).items() if name not in (CPUS, DURATION)
+        }
         return {name: (sum(each.get(name, 0) for each in booked), count) for name, count in total.items()}
 
     @property

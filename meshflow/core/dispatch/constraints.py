@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, common_ailment
-from meshflow.protocol.resources import DURATION, amounts_of, lacking, total_of
+from meshflow.protocol.resources import DURATION, amounts_of, declared, lacking, total_of
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
 
@@ -135,6 +135,7 @@ def _unmet_requirement(constraints: Constraints, member: Member) -> Mismatch | N
         return Mismatch.DRAINING
     if constraints.needs_permanent_node and member.is_guest:
         return Mismatch.LIFETIME
-    if constraints.needs and (not member.resources or lacking(amounts_of(constraints.needs), total_of(member))):
+    needs = constraints.needs
+    if needs and (not member.resources or lacking(amounts_of(declared(needs)), total_of(member))):
         return Mismatch.RESOURCES
     return None

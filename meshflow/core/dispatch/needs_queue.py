@@ -36,6 +36,7 @@ from meshflow.protocol.resources import (
     Amounts,
     amounts_of,
     cpus_of,
+    pools_of,
     total_of,
 )
 from meshflow.protocol.structs import Struct, field, replace
@@ -155,7 +156,7 @@ class NeedsQueue:
 
     def totals(self, queue: str) -> list[Amounts]:
         """What each node that serves a queue has, and the jobs of each pool for it whose memory is known."""
-        pools = [pool for member in self._members for pool in member.pools if queue in pool.queues]
+        pools = [pool for member in self._members for pool in pools_of(member) if queue in pool.queues]
         jobs = [amounts_of(pool.resources) for pool in pools if not pool.is_paused]
         nodes = [total_of(member) for member in self._members if queue in member.queues]
         return nodes + [each for each in jobs if each.get(MEMORY, 0) < MAX_AMOUNT]

@@ -108,6 +108,7 @@ class MemberFields(TypedDict, total=False):
     resources: str
     pools: tuple[PoolOffer, ...]
     ailment: str
+    limits: tuple[str, ...]
 
 
 @former_names(heard_from="note_contact")

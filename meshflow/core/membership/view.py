@@ -60,11 +60,12 @@ def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
     texts += (record.software, record.ailment[_AILMENT_LENGTH:], *(f"{host} " for host in record.further_hosts))
+    texts += record.limits
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     for pool in record.pools:
         texts += (f"{pool.name} ", pool.resources, pool.activity, *(f"{each} " for each in pool.queues))
-    return sum(map(len, texts)) + len(record.queues) + len(record.resources) + len(record.store_id)
+    return sum(map(len, texts)) + len(record.queues + record.limits) + len(record.resources) + len(record.store_id)
 
 
 def part_of(member: NodeId) -> int:

@@ -3,23 +3,28 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from meshflow.core.dispatch.constraints import match, requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.task_calls import Caller
 from meshflow.errors import PeerError, UsageError
+from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, TaskSpec, check
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.records import Stop, TaskCalled
+from meshflow.protocol.resources import amounts_of, base_name, lent_by, to_text
 from meshflow.protocol.task_calls import StartCall
+from meshflow.protocol.waits import Mismatch
 
 
 class CallAdmission:
-    """For the dag run whose state is `fold`."""
+    """For the dag run `run`, whose state is `fold`."""
 
-    def __init__(self, fold: DagRun, dispatcher: Dispatcher, settings: OwnerSettings) -> None:
+    def __init__(self, run: RunId, fold: DagRun, dispatcher: Dispatcher, settings: OwnerSettings) -> None:
         self._fold, self._dispatcher, self._settings = fold, dispatcher, settings
+        self._run = run
         self._taken = dict.fromkeys(fold.tasks.names)
         self._counts: Counter[str] = Counter()
 
@@ -35,7 +40,8 @@ class CallAdmission:
         is_cleanup |= fold.tasks.shapes[task].always or task in fold.calls.cleanups
         if fold.stop is Stop.CANCEL or (fold.stop is Stop.STOP and not is_cleanup):
             return None
-        for problem in self._problems(task, own):
+        lent = self.lent_by(task)
+        for problem in (*self._problems(task, own), *self._lending_problems(task, own, caller, lent)):
             raise UsageError(f"task {spec.result!r} cannot be called: {problem}")
         if 0 < request.position <= caller.unrepeatable[spec.result]:
             raise UsageError(
@@ -45,8 +51,39 @@ class CallAdmission:
         arguments = {name: caller.by_key[key].result for name, key in request.arguments.items()}
         names = tuple([self._unique_name(each.name) for each in own])
         definition = request.spec, request.payloads, arguments, names
-        kept_wait = None if fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
-        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait)
+        kept_wait = None if lent or fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
+        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait, lent)
+
+    def lent_by(self, task: int) -> str:
+        """What the calls of the running attempt at a task may borrow, from this task or from its callers."""
+        fold, (attempt, _, _) = self._fold, self._fold.started_on.get(task, (0, 0, ""))
+        inherited = amounts_of(fold.calls.of_task[task].lent if task in fold.calls.of_task else "")
+        own = lent_by(self._run, task, attempt, amounts_of(fold.needs.of(task, fold.tasks.shapes[task])))
+        nearest = {base_name(name): (name, count) for name, count in (*inherited.items(), *own.items())}
+        return to_text(dict(nearest.values())) if nearest else ""
+
+    def _lending_problems(self, task: int, own: Sequence[TaskSpec], caller: Caller, lent: str) -> Iterator[str]:
+        fold = self._fold
+        for name, count in [(base_name(name), count) for name, count in amounts_of(lent).items()]:
+            if caller.unrepeatable_lent not in ("", lent):
+                yield (
+                    f"its caller was interrupted while it held {name!r}, so all its calls would run again, but one of "
+                    "them has at_most_once"
+                )
+            for child in [each for each in own if name in amounts_of(each.needs)]:
+                if (needed := amounts_of(child.needs)[name]) > count:
+                    yield f"{child.name!r} needs {name}={needed}, but its caller holds only {name}={count}"
+                lender = next(each for each in self._with_callers(task) if name in self._declared_needs(each))
+                if lender in fold.started_on and (node := self._dispatcher.members.get(fold.started_on[lender][2])):
+                    mismatches = match(requirements(child.queue, child.needs, child.at_most_once), [node]).mismatches
+                    if mismatches.get(node.id, Mismatch.DRAINING) is not Mismatch.DRAINING:
+                        yield (
+                            f"{child.name!r} needs {name!r}, which its caller holds on node {node.name}, but cannot "
+                            "run there; give the caller the same queue, or take this need from the caller"
+                        )
+
+    def _declared_needs(self, task: int) -> list[str]:
+        return [*map(base_name, amounts_of(self._fold.needs.of(task, self._fold.tasks.shapes[task])))]
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings

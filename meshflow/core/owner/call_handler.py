@@ -5,6 +5,7 @@ Invariants:
    the same order.
 2. Only the current attempt of a task is heard.
 3. When a caller has ended, its open calls are cancelled, except those that clean up. In a stopping run, they finish.
+4. When an attempt with named resources has ended, all calls below it are cancelled, because others may get these.
 """
 
 from typing import NamedTuple, assert_never, cast
@@ -63,7 +64,7 @@ class CallHandler:
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
-        self._admission = CallAdmission(scheduler.fold, dispatcher, settings)
+        self._admission = CallAdmission(scheduler.log.run, scheduler.fold, dispatcher, settings)
 
     def signal(self, sender: NodeId, signal: Signal, task: int) -> None:
         """Process a signal of the current attempt of a task."""
@@ -148,12 +149,22 @@ class CallHandler:
         while fold.calls.changed:
             task, _ = fold.calls.changed.popitem()
             caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
+            self._cancel_unprotected(task, caller)
             if not fold.states[task].is_final:
                 if waiter is not None:
                     self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
             elif fold.stop is Stop.NONE:
                 for call in [call for call in caller.open.values() if not call.is_cleanup]:
                     self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has ended")
+
+    def _cancel_unprotected(self, task: int, caller: Caller) -> None:
+        """Invariant 4. The calls of earlier attempts are the first open ones."""
+        fold = self._fold
+        if not caller.open or not (lent := next(iter(caller.open.values())).lent):
+            return
+        if fold.states[task].is_final or lent != self._admission.lent_by(task):
+            for call in [call for call in caller.open.values() if call.lent == lent]:
+                self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources")
 
     def _cancel(self, call: Call, why: str) -> None:
         """Later tasks go first, so that no cancellation makes a task of the call ready."""

@@ -20,7 +20,7 @@ from meshflow.protocol.inbox import WAIT_WORD
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.structs import msgspec
-from meshflow.protocol.task_calls import FIRST_ATTEMPT
+from meshflow.protocol.task_calls import FIRST_ATTEMPT, MAY_LEND
 
 
 class PreparedJob(NamedTuple):
@@ -124,6 +124,8 @@ class JobFactory:
             own += (LAST,)
         if task in run.calls.callers:
             own += (f"{FIRST_ATTEMPT}{run.calls.callers[task].first_attempt}",)
+        if spec.may_lend:
+            own += (MAY_LEND,)
         if spec.wait_name:
             own += (WAIT_WORD + msgspec.json.encode(run.value_waits[task]).decode(),)
         return {

@@ -1,20 +1,18 @@
 """Holds back the ready tasks of a dag run that `concurrency` or `rate` do not allow yet.
 
-A job may wait for long before its code runs, so the rate is not counted when it is sent. A rate of 5/s is five *turns*.
+A job may wait for long before its code runs, so the rate is not counted when it is sent (`core/limits/gate.py`).
 
 Invariants:
-1. A task takes a place and a turn when it is released. It is in no queue before, so nodes and pools do not see it.
-2. The place is free when the attempt has ended.
-3. The turn is free one period after the attempt has surely reached its service: after its end, or `settle_s` after its
-   signal `BEGIN`. If it ends without this signal, as with a kept result, the turn is free at once.
-4. A new owner has no turns for one period, and takes the attempts that it adopts to have just begun.
+1. A task passes its gate when it is released. It is in no queue before, so nodes and pools do not see it.
+2. An attempt has surely reached its service after its end, or `settle_s` after its signal `BEGIN`.
+3. A new owner has no tokens for one period, and takes the attempts that it adopts to have just begun.
 """
 
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
 
-from meshflow.core.dispatch.deadlines import Deadlines
+from meshflow.core.limits.gate import Gate
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.limits import Limit, limit_of
@@ -23,49 +21,17 @@ from meshflow.protocol.records import Entry, TaskEnded, TaskStarted, ValuesLost
 _ADOPTED_SETTLE_S = 2.0
 
 
-class _Gate:
-    """The tasks of one limit."""
+class _Gate(Gate[int]):
+    """The gate of one limit, with the tasks that wait before it."""
 
     def __init__(self, limit: Limit, opens_at: float) -> None:
+        super().__init__(limit, opens_at)
         self.waiting: OrderedDict[int, None] = OrderedDict()
-        self.released: dict[int, None] = {}
-        self._limit = limit
-        self._opens_at = opens_at
-        self._turns: dict[int, tuple[int, float]] = {}
-        """Those of the released tasks that have begun: the number of each, and when it is free at the latest."""
-        self._used: Deadlines[int] = Deadlines()
-        self._used_count = 0
-        self._ended: list[tuple[int, float]] = []
-        """The turns of attempts that have ended since the last `advance`."""
 
-    def begin(self, task: int, reached_at: float) -> None:
-        """The code of a released task runs."""
-        self._used_count += 1
-        number, _ = self._turns.get(task, (self._used_count, 0.0))
-        self._turns[task] = number, reached_at + self._limit.period_s
-        self._used.set(*self._turns[task])
-
-    def end(self, task: int) -> None:
+    def end(self, key: int) -> None:
         """The task needs its place no longer."""
-        self.waiting.pop(task, None)
-        self.released.pop(task, None)
-        if task in self._turns:
-            self._ended.append(self._turns.pop(task))
-
-    def advance(self, now: float) -> None:
-        """Free the turns whose time is over."""
-        for number, free_at in self._ended:
-            self._used.set(number, min(free_at, now + self._limit.period_s))
-        self._ended.clear()
-        self._used.pop_due(now)
-
-    def room_at(self) -> float:
-        """When another task may be released; infinity: only after something has happened."""
-        if 0 < self._limit.concurrency <= len(self.released):
-            return math.inf
-        if 0 < self._limit.starts <= len(self.released) - len(self._turns) + len(self._used):
-            return self._used.next_at()
-        return self._opens_at
+        self.waiting.pop(key, None)
+        super().end(key)
 
 
 class Limits:
@@ -95,7 +61,7 @@ class Limits:
         """Those of these ready tasks that must wait for `release`. The others may be queued."""
         held: dict[int, None] = {}
         for task in tasks:
-            if (gate := self._gate(task)) is not None and task not in gate.released:
+            if (gate := self._gate(task)) is not None and task not in gate.holders:
                 held[task] = gate.waiting[task] = None
         return held
 
@@ -113,14 +79,14 @@ class Limits:
             while gate.waiting and gate.room_at() <= now:
                 task, _ = gate.waiting.popitem(last=False)
                 if self._fold.is_open(task):
-                    gate.released[task] = None
+                    gate.take(task)
                     tasks.append(task)
         return tasks
 
     def begin(self, task: int, reached_at: float) -> None:
         """An attempt has sent `BEGIN`, and will have reached its service at that time."""
         for gate in self._gates.values():
-            if task in gate.released:
+            if task in gate.holders:
                 gate.begin(task, reached_at)
 
     def note(self, *entries: Entry) -> None:
@@ -135,15 +101,15 @@ class Limits:
 
     def _note_started(self, task: int) -> None:
         gate = self._gate(task)
-        if gate is not None and task not in gate.released:
+        if gate is not None and task not in gate.holders:
             gate.waiting.pop(task, None)
-            gate.released[task] = None
+            gate.take(task)
             self._adopted.append(task)
 
     def _withdraw(self) -> None:
         """Tasks whose inputs must be made again give up their places, which their parents may need."""
         for gate in self._gates.values():
-            for task in [*gate.released]:
+            for task in [*gate.holders]:
                 if task not in self._fold.started_on and not self._fold.is_open(task):
                     gate.end(task)
 

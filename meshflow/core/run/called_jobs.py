@@ -20,6 +20,7 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     task = job.attempt.task
     local_names, path = graph.calls.of_task[task].local_names, graph.path_of(task)
     code = graph.tasks.shapes[task].fingerprint.partition(OF_LISTS)[0]
+    code += graph.calls.of_task[task].lent  # The state of an instrument does not outlast its holder.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
     return localized(job, local_names, CalledAs(translate(job.name, local_names), path, code, offer))
 

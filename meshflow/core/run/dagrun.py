@@ -347,6 +347,7 @@ class DagRun(TaskGraph):
         self._append(dag)
         if entry.kept_wait is not None:
             self.value_waits[dag.result] = entry.kept_wait
+        self._borrow(tasks, entry.lent)
         self._is_tolerant = True
         self.counts.total += len(tasks)
         self.states += [State.WAITING] * len(tasks)
@@ -364,6 +365,10 @@ class DagRun(TaskGraph):
         return merge_steps(
             [Step(tuple([task for task in tasks if not self._parents[task]])), self._release_all(unblocked)]
         )
+
+    def _borrow(self, tasks: Sequence[int], lent: str) -> None:
+        for task in tasks if lent else ():
+            self.needs.borrow(task, self.tasks.shapes[task], lent)
 
     def _start(self, tasks: Sequence[int], attempt: int, epoch: int, node: NodeId) -> None:
         where, states, attempts, running = (attempt, epoch, node), self.states, self.attempts, State.RUNNING
@@ -403,6 +408,7 @@ class DagRun(TaskGraph):
         if entry.rows is not None:
             self._add_instances(task, entry.rows, self._links_of(entry))
             self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
+            self._borrow(self.instances(task), self.calls.of_task[task].lent if is_called else "")
         elif entry.new_rows is not None:
             self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
         if rows := entry.rows or entry.new_rows:
@@ -467,6 +473,7 @@ class DagRun(TaskGraph):
     def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
         self.calls.note_restart(entry.task)
         cause = read_outcome(entry).cause
+        self.calls.note_retry(entry.task)
         if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1
         elif cause is Cause.PREEMPTED and entry.needs:

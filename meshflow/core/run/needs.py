@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from meshflow.protocol.graph import TaskSpec
-from meshflow.protocol.resources import CPUS, MEMORY, Amounts, amounts_of, lacking, to_text
+from meshflow.protocol.resources import CPUS, MEMORY, Amounts, amounts_of, borrowing, declared, lacking, to_text
 
 MAX_RAISES = 3
 """How often a task or call is tried again with more memory."""
@@ -28,6 +28,11 @@ class Needs:
     def add_rows(self, instances: Sequence[int], spec: TaskSpec, rows: str) -> None:
         """A mapped task was split."""
         self.own.update(zip(instances, of_rows(spec, rows), strict=False))
+
+    def borrow(self, task: int, spec: TaskSpec, lent: str) -> None:
+        """The callers of a task lend these resources."""
+        if (needs := self.of(task, spec)) and (borrowed := borrowing(needs, lent)) != needs:
+            self.own[task] = borrowed
 
     def note_raise(self, task: int, needs: str) -> None:
         """A task has run out of memory, and needs this from now on."""
@@ -52,7 +57,7 @@ def with_more_memory(needs: str, peak_bytes: int, nodes: Sequence[Amounts]) -> s
     `nodes` has. Empty: none of them has more than was not enough."""
     amounts = amounts_of(needs)
     too_little = max(amounts.get(MEMORY, 0), peak_bytes)
-    largest = max((node.get(MEMORY, 0) for node in nodes if not lacking(amounts, node)), default=0)
+    largest = max((node.get(MEMORY, 0) for node in nodes if not lacking(amounts_of(declared(needs)), node)), default=0)
     if not 0 < too_little < largest:
         return ""
     return to_text({**amounts, MEMORY: min(_rounded_up(2 * too_little), largest)})

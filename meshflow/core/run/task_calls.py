@@ -78,6 +78,8 @@ class Call(Struct, frozen=False):
     is_cleanup: bool
     is_repeatable: bool
     open_count: int
+    lent: str
+    """As in `TaskCalled`."""
     has_failure: bool = False
     is_superseded: bool = False
     is_dropped: bool = False
@@ -97,6 +99,8 @@ class Caller(Struct, frozen=False):
     """The attempt that has made the first call."""
     restarts: int = 0
     superseded_keys: dict[str, None] = field(default_factory=dict)
+    unrepeatable_lent: str = ""
+    """`Call.lent` of a call with `at_most_once`, or with such a call below it."""
 
 
 class TaskCalls:
@@ -114,7 +118,7 @@ class TaskCalls:
         self.cleanups: dict[int, None] = {}
         """The open called tasks that a stop does not halt."""
         self.changed: dict[int, None] = {}
-        """The callers that have ended, or have a newly ended call. The owner empties this."""
+        """The callers that have ended an attempt, or have a newly ended call. The owner empties this."""
         self.records: dict[int, tuple[float, bytes, tuple[str, ...]]] = {}
         """For each ended called task with dependencies: the time of its end, its record, and its temporary outputs."""
         self.revision = 0
@@ -140,12 +144,17 @@ class TaskCalls:
             is_cleanup=entry.is_cleanup,
             is_repeatable=not any(task.at_most_once for task in dag.tasks.values()),
             open_count=count,
+            lent=entry.lent,
         )
         caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
         caller.by_key[call.key] = caller.open[call.key] = call
         call.restarts = caller.restarts
         if not call.is_repeatable:
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
+            above: Call | None = call
+            while above is not None and above.lent:
+                self.callers[above.caller].unrepeatable_lent = above.lent
+                above = self.of_task.get(above.caller)
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
         self.cleanups.update({task: None for task, spec in dag.tasks.items() if call.is_cleanup or spec.always})
@@ -216,6 +225,11 @@ class TaskCalls:
         always_repeats = is_split or call.is_cleanup or spec.always or (spec.is_builtin and not spec.wait_name)
         is_kept = end.task in self._replayed or (end.facts is not None and end.facts.cause is Cause.REUSED)
         return end.state in (State.COMPLETED, State.STOPPED) and end.attempt > 0 and not (always_repeats or is_kept)
+
+    def note_retry(self, task: int) -> None:
+        """An attempt at any task has ended, and another one follows."""
+        if task in self.callers:
+            self.changed[task] = None
 
     def supersede_failed(self, task: int) -> None:
         """An attempt at a task has failed (invariant 3)."""

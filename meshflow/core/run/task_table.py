@@ -56,6 +56,7 @@ from meshflow.protocol.records import (
     Value,
     ValuesLost,
 )
+from meshflow.protocol.resources import declared
 from meshflow.protocol.structs import Struct, field, replace
 
 _NO_ATTEMPT = (Cause.RETURNED, Cause.DECLINED)
@@ -425,7 +426,7 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     def _await_retry(self, task: TaskView, entry: TaskEnded, ended_at: float) -> None:
         task.state, task.first_started_at = State.QUEUED, task.first_started_at or task.started_at
         if entry.needs:
-            task.needs = entry.needs
+            task.needs = declared(entry.needs)
             task.raises += task.outcome.cause is Cause.OUT_OF_MEMORY
         elif entry.state is State.FAILED and not entry.is_excused:
             task.failures += 1

@@ -12,19 +12,41 @@ Invariants:
    A want does not hold if it needs what a waiting task keeps, whose children could then never start.
    A want with a higher priority than other waiting jobs holds without asking.
 4. Bookings and wants lapse if their owner is silent.
+5. A job under a limit of the mesh is booked only with a permit, and is not accepted without a booking.
+6. A job lends its named resources to the tasks that it calls. The resources are free when these have ended too.
 """
 
 import math
-from collections.abc import Container, Sequence
+from collections import Counter
+from collections.abc import Container, Iterable, Sequence
 
+from meshflow.core.limits.permits import Permits
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Want
-from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, lacking, to_text, with_devices
-from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.permits import Places
+from meshflow.protocol.resources import (
+    CPUS,
+    DURATION,
+    GPUS,
+    MAX_AMOUNT,
+    MEMORY,
+    amounts_of,
+    base_name,
+    lacking,
+    lent_by,
+    to_text,
+    unit,
+    with_devices,
+    with_period,
+)
+from meshflow.protocol.structs import Struct, field, replace
 
 _BOOKING_S = 1.0
 _WANT_S = 3.0
+
+_MAX_UNITS = 64
+"""A resource of which a node offers more is a quantity, and no set of instruments."""
 
 
 class Capacity(Struct):
@@ -61,6 +83,12 @@ class _Booking(Struct):
     needs: dict[str, int]
     lapses_at: float = math.inf
     devices: tuple[str, ...] = ()
+    permit: int = 0
+    lent: dict[str, int] = field(default_factory=dict)
+    """Its named resources, as its calls borrow them."""
+    units: dict[str, list[str]] = field(default_factory=dict)
+    """By the names in `needs`."""
+    has_ended: bool = False
 
 
 class Bookings:
@@ -82,11 +110,24 @@ class Bookings:
         self._held: dict[str, int] = {}
         """What is kept for the want that holds."""
         self.capacity = capacity
+        self.permits = Permits()
 
     @property
     def jobs(self) -> dict[Attempt, str]:
-        """What each job here has."""
-        return {attempt: to_text(job.needs) for attempt, job in self._jobs.items()}
+        """What each job here has, without what it has borrowed."""
+        return {
+            attempt: to_text({name: count for name, count in job.needs.items() if name == base_name(name)})
+            for attempt, job in self._jobs.items()
+        }
+
+    def lends_any(self, attempts: Iterable[Attempt]) -> bool:
+        """Whether one of these attempts has named resources."""
+        return any(self._jobs[each].lent for each in attempts if each in self._jobs)
+
+    def use_permit(self, attempt: Attempt, settle_s: float, now: float) -> float:
+        """See `Permits.use`."""
+        job = self._jobs.get(attempt)
+        return self.permits.use(job.permit, settle_s, now) if job and job.permit else 0.0
 
     @property
     def memory_bytes(self) -> int:
@@ -112,11 +153,12 @@ class Bookings:
     def accept(self, owner: NodeId, attempt: Attempt, needs: str, free_slots: int, now: float) -> str:
         """A job has arrived. Returns what it gets, with its devices; empty: there is no room for it. `free_slots` does
         not contain `kept_slots`."""
-        amounts = self._amounts(needs)
+        amounts, permit = self._amounts(needs), 0
+        places = self.permits.places_for(amounts) if self.permits.limits else ()
         if booked := self._booked.get((owner, needs)):
-            del booked[0]
+            permit = booked.pop(0).permit
             self.kept_slots -= 1
-        elif lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
+        elif places or lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
             return ""
         else:
             self.kept_slots += amounts[CPUS] - 1
@@ -124,8 +166,21 @@ class Bookings:
             want.count -= 1
         used = [device for job in self._jobs.values() for device in job.devices]
         devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
-        self._jobs[attempt], self.is_active = _Booking(amounts, devices=devices), True
-        return with_devices(to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0}), devices)
+        lent = lent_by(attempt.run, attempt.task, attempt.attempt, amounts)
+        units = {name: self._free_units(name)[:count] for name, count in amounts.items()} if lent else {}
+        self._jobs[attempt], self.is_active = _Booking(amounts, math.inf, devices, permit, lent, units), True
+        text = to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0})
+        text = " ".join([text, *(each for own in units.values() for each in own)])
+        return with_devices(with_period(text, self.permits.period_s(places)), devices)
+
+    def _free_units(self, name: str) -> list[str]:
+        """Those of this node, or those of the lender."""
+        count, jobs = dict(self.capacity.offers).get(name, 0), self._jobs.values()
+        units = [unit(name, index) for index in range(count if count <= _MAX_UNITS else 0)]
+        for lender in [job for job in jobs if name in job.lent]:
+            units = next(own for of, own in lender.units.items() if base_name(of) == base_name(name))
+        taken = [each for job in jobs for each in job.units.get(name, ())]
+        return [each for each in units if each not in taken]
 
     def book(
         self,
@@ -146,7 +201,7 @@ class Bookings:
         used = self.kept_slots + sum(attempt not in lending for attempt in self._jobs)
         free = self._free(now) | {CPUS: idle_slots - self.kept_slots}
         lent = [job.needs | {CPUS: 0} for attempt, job in self._jobs.items() if attempt in lending]
-        reachable = _minus(self.capacity.amounts(self._slots, now), *lent)
+        reachable = _minus(self._total(now), *lent)
         self._held, self.lacks_slots = {}, False
         new: dict[NodeId, list[str]] = {}
         held_slots = 0
@@ -160,8 +215,14 @@ class Bookings:
             has_turn = self._has_turn(each.want, used, needs[CPUS]) if plain_waits else each.want.precedence >= 0
             if plain_priority is not None and each.want.priority != plain_priority and each.owner not in clients:
                 has_turn = each.want.priority > plain_priority or (has_turn and not plain_waits)
-            if has_turn and not missing:
-                self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S))
+            places = self.permits.places_for(needs) if self.permits.limits and has_turn and not missing else ()
+            permit = self.permits.take(places) if places else 0
+            if places and not permit:
+                count = min(each.count - len(self._booked.get(key, ())), free[CPUS] // needs[CPUS])
+                if self.permits.request(places, count, now):
+                    free, self.kept_slots, self.lacks_slots = _minus(free, needs), self.kept_slots + needs[CPUS], True
+            elif has_turn and not missing:
+                self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S, permit=permit))
                 new.setdefault(each.owner, []).append(each.want.needs)
                 free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
                 each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
@@ -176,7 +237,17 @@ class Bookings:
         own_count = sum(attempt not in lending for attempt in self._jobs)  # Their slots are theirs already.
         self.kept_slots += min(held_slots, max(0, self._slots - self.kept_slots - own_count))
         self.is_active = bool(self._wants or self._booked or self._jobs)
+        if self.permits:
+            self._return_permits(now)
         return new
+
+    def _return_permits(self, now: float) -> None:
+        waiting = Counter[Places]()
+        for key, each in self._wants.items():
+            places = self.permits.places_for(amounts_of(each.want.needs))
+            waiting[places] += max(0, each.count - len(self._booked.get(key, ())))
+        taken = [*self._jobs.values(), *(each for booked in self._booked.values() for each in booked)]
+        self.permits.retain({each.permit: None for each in taken}, waiting, now)
 
     def _has_turn(self, want: Want, used: int, cpus: int) -> bool:
         """Whether a job may have slots for which plain jobs wait too. Each side gets half, or every second turn."""
@@ -193,18 +264,29 @@ class Bookings:
 
     def _free(self, now: float) -> dict[str, int]:
         taken = [*self._jobs.values(), *(each for booked in self._booked.values() for each in booked)]
-        return _minus(self.capacity.amounts(self._slots, now), *[each.needs for each in taken])
+        return _minus(self._total(now), *[each.needs for each in taken])
+
+    def _total(self, now: float) -> dict[str, int]:
+        """What the node has, what the limits of the mesh allow, and what its jobs lend."""
+        lent = {name: count for job in self._jobs.values() if not job.has_ended for name, count in job.lent.items()}
+        return dict.fromkeys(self.permits.limits, MAX_AMOUNT) | lent | self.capacity.amounts(self._slots, now)
 
     def _expire(self, present: Container[Attempt], now: float) -> None:
-        self._jobs = {attempt: job for attempt, job in self._jobs.items() if attempt in present}
         self._wants = {key: want for key, want in self._wants.items() if want.lapses_at > now}
         left = {key: [each for each in booked if each.lapses_at > now] for key, booked in self._booked.items()}
         self._booked = {key: booked for key, booked in left.items() if booked}
+        for attempt in [each for each in reversed(self._jobs) if each not in present]:  # Borrowers go first.
+            job = self._jobs[attempt]
+            others = [*self._jobs.values(), *(each for booked in left.values() for each in booked)] if job.lent else []
+            if any(name in job.lent for other in others for name in other.needs):
+                self._jobs[attempt] = replace(job, has_ended=True)
+            else:
+                del self._jobs[attempt]
 
     def deadline(self) -> float:
         """The next time at which something lapses."""
         booked = [each.lapses_at for booked in self._booked.values() for each in booked]
-        return min([*booked, *(want.lapses_at for want in self._wants.values())], default=math.inf)
+        return min([self.permits.deadline(), *booked, *(want.lapses_at for want in self._wants.values())])
 
 
 def _order(each: _Want) -> tuple[int, bool, int, int, float]:

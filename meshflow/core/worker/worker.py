@@ -37,7 +37,7 @@ from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
+from meshflow.protocol.effects import AnswerTask, Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Booked,
@@ -52,6 +52,7 @@ from meshflow.protocol.messages import (
     SignalAnswer,
     Work,
 )
+from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
@@ -107,7 +108,7 @@ class Worker:
         self.bookings = Bookings(settings.slots, settings.capacity)
         self._plain_until = -math.inf
         self._held = HeldJobs()
-        self._fetches: list[Effect] = []
+        self._deferred: list[Effect] = []
         self._leases: dict[Attempt, NodeId] = {}
         """The leases whose clients were not told that others wait."""
         self._is_overfull = False
@@ -163,7 +164,9 @@ class Worker:
 
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
-        all its own tasks wait for other tasks, because these can run on no other node."""
+        all its own tasks wait for other tasks, because these can run on no other node. So does a node on which such a
+        task lends a named resource."""
+        is_last = is_last or (self.is_draining and self.bookings.lends_any(self._signals.lending))
         is_over = not self._held and self._signals.is_empty
         return not self._outboxes and (is_over or (is_last and len(self._held) == self._signals.lent_count))
 
@@ -206,7 +209,7 @@ class Worker:
 
     def needed(self, run: RunId, values: tuple[Value, ...]) -> None:
         """A job that may come next needs these values. Those of the jobs that are here are fetched first."""
-        self._fetches += [] if self.is_draining else [FetchBlobs(run, values)]
+        self._deferred += [] if self.is_draining else [FetchBlobs(run, values)]
 
     def _accept(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> None:
         granted = self.bookings.accept(owner, job.attempt, job.needs, self._slots - len(self._held), now)
@@ -344,7 +347,9 @@ class Worker:
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None, now: float
     ) -> None:
         """Process a request of a task to its run."""
-        if attempt in self._held:
+        if action == USE_PERMIT and isinstance(settle_s := arguments.get("settle_s"), float):
+            self._deferred.append(AnswerTask(attempt, call, self.bookings.use_permit(attempt, settle_s, now)))
+        elif attempt in self._held:
             self._signals.add(attempt, call, action, arguments, data)
 
     def signal_answered(self, answer: SignalAnswer) -> list[Effect]:
@@ -384,8 +389,8 @@ class Worker:
         effects += self._fill(max(0, slots), now)
         if self._has_surplus:
             effects += self._return_surplus(now)
-        effects += self._fetches
-        self._fetches.clear()
+        effects += self._deferred
+        self._deferred.clear()
         if not self.is_draining and self._waking_until is None:
             self._credit.grant(slots - len(self._held), self._prefetch(now), now)
         if self._leases:

@@ -30,10 +30,11 @@ class Identity(NamedTuple):
 
 
 class CallRequests:
-    """For an attempt at a task of `bundle`."""
+    """For an attempt at a task of `bundle`. If the task has named resources, `salt` is unique to the attempt: others
+    may have used an instrument since the last attempt, so the calls of that attempt must not be found."""
 
-    def __init__(self, bundle: Bundle, settings: CallSettings) -> None:
-        self._bundle, self._settings = bundle, settings
+    def __init__(self, bundle: Bundle, settings: CallSettings, salt: str = "") -> None:
+        self._bundle, self._settings, self._salt = bundle, settings, salt
         self._counts: Counter[str] = Counter()
         self._unrepeatable: Counter[str] = Counter()
         self._made = 0
@@ -46,7 +47,7 @@ class CallRequests:
         code = [fingerprints.of(task).digest or self._pack(call, fingerprints)[0] for task in tasks]
         graph = [task.name for task in call.dag.tasks], call.dag.edges, result
         site = digest_of(([*map(_given_to, tasks)], [each._site for each in earlier]))
-        content = repr((code, site, graph, [each._key for each in earlier]))
+        content = self._salt + repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
         if any(task._is_wait for task in tasks):  # An approval is only valid for what was made before it.

@@ -19,8 +19,10 @@ from meshflow.core.worker.pace import BYTES_PER_S
 from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_current_folder
 from meshflow.packing.references import ChainedArguments, load_references
 from meshflow.pickling.buffers import from_remainder, pack, unpack
+from meshflow.processes.runner import limited
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.folder_note import CallCheck
+from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import State
@@ -80,9 +82,10 @@ class Callees:
         files: Mapping[str, MemoryFile],
         number: int,
         cells: "list[int] | memoryview[int]",
+        client: TaskClient | None = None,
     ) -> AttemptEnd:
         """Make the calls of a job. The first time, the node sends the code of their function, too. A large result ends
-        the batch, and is in a file.
+        the batch, and is in a file. A job with needs has a `client`.
 
         Raises:
             OSError: there is no memory or descriptor for the file.
@@ -102,6 +105,8 @@ class Callees:
         max_bytes = job.max_inline_bytes or (_MAX_SENT_BYTES if job.is_fetched else 0)
         callee = self._get(digest, code, data)
         self._folder_check.begin(digest, callee.function)
+        if client is not None:
+            limited.announce_call(digest, job.needs, client)
         *earlier, last = callee.run(calls, number, cells, max_bytes=max_bytes)
         self._folder_check.end()
         if not isinstance(last, bytes | MemoryFile) or not 0 < max_bytes < len(last):

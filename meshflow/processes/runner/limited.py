@@ -1,20 +1,40 @@
-"""Tells the owner that a task with `concurrency` or `rate` begins (`core/owner/limits.py`)."""
+"""Tells those who count a rate that a task or call begins (`core/limits/gate.py`)."""
+
+import math
+import time
 
 from meshflow.models.task import BaseTask
 from meshflow.processes.runner.node_link import TaskClient
+from meshflow.protocol.resources import period_of
 
 _FIRST_SETTLE_S = 2.0
 """The first task of its kind in a process may have to import its libraries."""
 
+_CALL_SETTLE_S = 0.2
+
 _begun: set[str] = set()
 
 
-def announce(task: BaseTask, client: TaskClient) -> None:
-    """This is where an attempt counts for its rate. It waits for the answer.
+def announce(task: BaseTask, kind: str, needs: str, client: TaskClient) -> None:
+    """This is where an attempt counts for its rates. It waits until these let it begin.
 
     Raises:
         RequestFailed: the owner knows no limits.
     """
-    settle_s = task._settle_s if task._job_limit in _begun else max(task._settle_s, _FIRST_SETTLE_S)
-    _begun.add(task._job_limit)
-    client.begin(settle_s)
+    settle_s = _settle_s(task._job_limit or kind, task._settle_s)
+    if period_of(needs):  # With a limit of its own too, the task waits for its owner, for an unknown time.
+        time.sleep(client.use_permit(math.inf if task._job_limit else settle_s))
+    if task._job_limit:
+        client.begin(settle_s)
+
+
+def announce_call(function: str, needs: str, client: TaskClient) -> None:
+    """The same for a call of the function with this digest."""
+    if period_of(needs):
+        time.sleep(client.use_permit(_settle_s(function, _CALL_SETTLE_S)))
+
+
+def _settle_s(kind: str, usual_s: float) -> float:
+    is_first = kind not in _begun
+    _begun.add(kind)
+    return max(usual_s, _FIRST_SETTLE_S) if is_first else usual_s

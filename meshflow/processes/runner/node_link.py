@@ -56,6 +56,7 @@ from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
@@ -494,6 +495,13 @@ class TaskClient:
     def begin(self, settle_s: float) -> None:
         """Send `BEGIN`, which is no effect of the task."""
         self._link.ask(self._number, SignalRequest, BEGIN, wire.encode_value({"settle_s": settle_s}), None)
+
+    def use_permit(self, settle_s: float) -> float:
+        """Send `USE_PERMIT`. Returns the seconds for which the job must still wait."""
+        reply = self._link.ask(self._number, SignalRequest, USE_PERMIT, wire.encode_value({"settle_s": settle_s}), None)
+        wait_s = reply.answers[0]
+        assert isinstance(wait_s, float), reply
+        return wait_s
 
     def stop_fileno(self) -> int:
         """A descriptor that becomes readable when the run asks the task to stop; see `meshflow.models.signal`."""

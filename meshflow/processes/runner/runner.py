@@ -289,7 +289,8 @@ class TaskRunner:
                 return self._run_chain(number, job)
             case BatchJob():
                 code = self._codes.pop(job.payload, None)
-                end = self._run_calls(partial(self._callees.run_batch, job, code, files, number, self._cells))
+                client = TaskClient(self._link, number) if job.needs else None
+                end = self._run_calls(partial(self._callees.run_batch, job, code, files, number, self._cells, client))
             case LeaseJob():
                 end = self._run_calls(partial(self._lease, job))
             case _:
@@ -482,8 +483,8 @@ class TaskRunner:
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
         self._is_staged, self._retry_on = task.has_files, task._retry_on
-        if task._job_limit:
-            limited.announce(task, client)
+        if task._job_limit or job.needs:
+            limited.announce(task, job.mapped if isinstance(job, InstanceJob) else name, job.needs, client)
         task_context.task_number = number
         if task._may_call:
             calling.make_caller = partial(self._make_caller, client, task, job)

@@ -8,7 +8,7 @@ Invariants:
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from meshflow.dependencies.observer import observer
@@ -34,6 +34,7 @@ from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
+from meshflow.protocol.resources import has_named
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     CALL,
@@ -74,7 +75,7 @@ class TaskCaller:
         """Whether the result of a call can be the result of the task. A step adds its files."""
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(task._defaults), self._settings.project, job.queue)
-        self._requests = CallRequests(bundle, self._settings)
+        self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if has_named(job.needs) else "")
         self._ends = EndedCalls(
             lambda action, request: self._ask(CallEnds, request, action),
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
@@ -86,6 +87,7 @@ class TaskCaller:
         """The calls of `wait_for` whose handles were neither read nor passed on."""
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
+        self._cleanups: list[str] = []
         self._saved_data: set[str] = set()
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
@@ -117,6 +119,7 @@ class TaskCaller:
                     is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
                     request = self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup)
                     started = self._start(request, data)
+                    self._cleanups += [identity.key] * (is_cleanup or all(task.runs_always for task in call.tasks))
                     end = self._ends.first([identity.key]) if started.has_ended else None
                 if end is None or not self._is_outdated(end):
                     break
@@ -282,7 +285,11 @@ class TaskCaller:
         return getattr(error, "called_task", "")
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
-        """The end of the attempt, as the owner must learn it."""
+        """The end of the attempt, as the owner must learn it. Clean-up calls end first, because they may need an
+        instrument that this task or its callers hold."""
+        with suppress(RequestFailed):
+            for key in self._cleanups if has_named(self._job.needs) or self._job.called else ():
+                self._ends.first([key])
         if isinstance(self._refusal, RunStopping):
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
             return AttemptEnd(

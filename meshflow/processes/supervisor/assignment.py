@@ -5,11 +5,12 @@ from collections.abc import Mapping
 
 from meshflow.ids import RunId, is_calls, workflow_of
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.jobs import GroupJob, Job
+from meshflow.protocol.jobs import DagJob, GroupJob, Job
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
-from meshflow.protocol.resources import CPUS, amounts_of, devices_of, with_devices
+from meshflow.protocol.resources import CPUS, amounts_of, devices_of, units_of, with_devices
 from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.task_calls import MAY_LEND
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import MemoryFile
 
@@ -80,7 +81,8 @@ class Assignment(Struct, frozen=False, eq=False):
     @property
     def tenant(self) -> RunId:
         """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs;
-        and their Python, threads and devices."""
+        and their Python, threads, devices and units of named resources. A task that may lend its units gets no process
+        that is connected to them."""
         profile = profile_of(self.job.profile)
         tenant = RunId(f"{WARM}{profile.warm}") if profile.warm else workflow_of(self.job.attempt.run)
         if self.interpreter is not None:
@@ -89,6 +91,9 @@ class Assignment(Struct, frozen=False, eq=False):
             tenant = RunId(f"{tenant} {profile.software.digest}")
         if not (needs := self.job.needs):
             return tenant
+        if units := units_of(needs):
+            may_lend = isinstance(self.job, DagJob) and MAY_LEND in self.job.forced
+            tenant = RunId(" ".join([tenant, *units, *["lends"] * may_lend]))
         cpus = amounts_of(needs).get(CPUS)
         return RunId(with_devices(f"{tenant} {cpus}" if cpus else tenant, devices_of(needs)))
 

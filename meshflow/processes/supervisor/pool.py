@@ -10,7 +10,8 @@ Invariants:
    was killed or has died, everything that it has started is dead when its end is reported.
 3. Every process that must end does: it is killed with SIGKILL after its time limit, and if the kernel cannot end it, it
    is abandoned.
-4. A process ends before its devices go to another one, because it may still have their memory.
+4. A process ends before its devices go to another one, because it may still have their memory. The same
+   holds for units of named resources, to which it may be connected, unless its task lends them.
 """
 
 import asyncio
@@ -26,7 +27,7 @@ from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
 from meshflow.processes.supervisor.launcher import Launcher, ProcessExit, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
 from meshflow.protocol.profile import NO_PROFILE, Profile
-from meshflow.protocol.resources import devices_of
+from meshflow.protocol.resources import devices_of, units_of
 from meshflow.protocol.structs import Struct
 from meshflow.system import host_resources, out_of_memory
 from meshflow.system.file_stamps import are_current
@@ -178,10 +179,11 @@ class Pool:
                 self._invalidate_warm()
 
     def free_devices(self, run: RunId) -> bool:
-        """End the other processes that have had the devices of a tenant. Returns whether there is none."""
-        wanted = set(devices_of(run))
-        users = [each for each in self._processes.values() if wanted.intersection(devices_of(each.run))]
-        others = [each for each in users if each.run != run or each.is_ending]
+        """End the other processes that have had the devices or units of a tenant. Returns whether there is none."""
+        wanted = {*devices_of(run), *units_of(run)}
+        users = [each for each in self._processes.values() if wanted & {*devices_of(each.run), *units_of(each.run)}]
+        chosen = next((each for each in reversed(self._idle) if each.run == run), None)  # as in `acquire`
+        others = [each for each in users if each is not chosen and not (each.head and each.head.is_calling)]
         for process in others:
             if not process.assignments and not process.is_evicted:
                 process.is_evicted = True

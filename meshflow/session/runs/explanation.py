@@ -33,11 +33,13 @@ from meshflow.core.reasons import (
 from meshflow.core.run import notes
 from meshflow.core.run.counts import state_of
 from meshflow.errors import MeshflowError, StoreUnavailable
+from meshflow.ids import is_calls, workflow_of
 from meshflow.labels import without_colors
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, with_fallback_queues
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
+from meshflow.protocol.resources import pools_of, with_limits
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.runs.processes import processes_of, running_tasks
@@ -401,10 +403,16 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
     names = (
         {attempt: name for attempt, name, _ in status.running} if status and (status.booked or status.builds) else {}
     )
-    booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
+    booked = [
+        Booking(names[attempt], needs, is_lending, "" if is_calls(attempt.run) else workflow_of(attempt.run))
+        for attempt, needs, is_lending in (status.booked if status else ())
+        if attempt in names
+    ]
     builds = [(names[each], name) for each, name in (status.builds if status else ()) if each in names]
-    has = member.resources, (*booked,), member.is_guest, member.pools, (*builds,)
-    node = Node(member.name, member.queues, member.slots, running, member.is_draining, False, *has)
+    has = with_limits(member.resources, member.limits), (*booked,), member.is_guest, pools_of(member), (*builds,)
+    node = Node(
+        member.name, member.queues, member.slots, running, member.is_draining, False, *has, limits=member.limits
+    )
     if status is None:
         return node
     owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits or ()}

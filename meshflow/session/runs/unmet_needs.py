@@ -6,7 +6,9 @@ from contextlib import suppress
 from itertools import islice
 
 from meshflow.core.shortfall import Shortfall, shortfall_among
+from meshflow.protocol.client_messages import AskStatus
 from meshflow.protocol.graph import DagDefinition, TaskSpec
+from meshflow.protocol.member import Member
 from meshflow.session.connection.mesh import Mesh, NoMesh
 
 _LOG = logging.getLogger(__name__)
@@ -29,10 +31,19 @@ def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh, without: Container[st
     tasks = [task for task in tasks_with_needs(dags, without) if shortfall_among(task.needs, task.queue, mesh.living())]
     if tasks:
         with suppress(NoMesh):
+            if len(mesh.living()) == 1:  # The node of `meshflow run` has only just started.
+                reload_limits(mesh)
             mesh.nodes()  # A node may have joined since this client has last heard of them.
     lacks = ((task, shortfall_among(task.needs, task.queue, mesh.living())) for task in tasks)
     named = (lack._replace(text=f"task {task.name!r} {lack.text}") for task, lack in lacks if lack)
     return list(islice(named, _MAX_TOLD))
+
+
+def reload_limits(mesh: Mesh) -> list[Member]:
+    """Let all nodes read the limits of the mesh. Returns the nodes that have not confirmed this."""
+    members = mesh.living()
+    answers = mesh.ask_each(members, lambda _, number: AskStatus(number, reloads_limits=True))
+    return [member for member in members if member.is_older or member.id not in answers]
 
 
 def warn_of_unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> None:

@@ -1,0 +1,58 @@
+"""The messages and the stored state of the limits of the mesh (`docs/internals/limits.md`)."""
+
+from meshflow.ids import NodeId, RunId
+from meshflow.protocol.structs import Struct
+
+USE_PERMIT = "use_permit"
+"""The signal of a job under a rate of the mesh, right before its code runs. Its `settle_s` is as for `BEGIN`. The node
+itself answers, with the seconds for which the job must still wait."""
+
+LEDGER = RunId("1ed9e4000000000000000000")
+"""The id of the catalog entry with the `Ledger`."""
+
+Places = tuple[tuple[str, int], ...]
+"""The names of limits, each with a number of places. With 0 places, a job only counts for the rate."""
+
+
+class Permit(Struct, tag=180):
+    """The right of one job to run under its limits."""
+
+    number: int
+    places: Places
+    reached_in_s: float | None = None
+    """The time until the job has surely reached its service; None: this is not known yet."""
+
+
+class PermitsWanted(Struct, tag=181):
+    """Node to counter: these are all my permits. Those with lower numbers than `sequence` that are missing have
+    ended."""
+
+    sequence: int
+    wanted: tuple[Permit, ...]
+    held: tuple[Permit, ...]
+    unused: tuple[int, ...] = ()
+    """The ended permits that need not count for a rate."""
+
+
+class PermitsGranted(Struct, tag=182):
+    """Counter to node: these are all your permits, each with the seconds before which its job must not begin."""
+
+    epoch: int
+    permits: tuple[tuple[int, float], ...]
+
+
+class Holder(Struct, tag=185):
+    """A node with permits."""
+
+    node: NodeId
+    name: str
+    host: str
+    permits: tuple[Permit, ...]
+
+
+class Ledger(Struct, tag=186):
+    """What the next counter must know."""
+
+    holders: tuple[Holder, ...] = ()
+    tokens: tuple[tuple[str, float, int], ...] = ()
+    """The used tokens: the name of a limit, the seconds until they are free at the latest, and their number."""
