@@ -125,7 +125,7 @@ def lab(tmp_path_factory):
     with running(tmp_path_factory.mktemp("limits"), "a") as mesh:
         mesh.start("b", DEFAULT_QUEUES, 2, "--offers", "stage=1")
         mesh.start("c", ["other", "task"], 1)
-        mesh.await_ready()
+        mesh.await_ready("b", "c")
         mesh.await_nodes(3)
         mesh.write("visits.py", VISITS)
         yield mesh

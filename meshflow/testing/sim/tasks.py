@@ -20,7 +20,18 @@ from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
-from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, cpus_of, devices_of, lacking, total_of
+from meshflow.protocol.resources import (
+    CPUS,
+    DURATION,
+    GPUS,
+    MEMORY,
+    amounts_of,
+    cpus_of,
+    devices_of,
+    lacking,
+    period_of,
+    total_of,
+)
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of_job
 from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf
@@ -213,13 +224,16 @@ class Tasks:
         program = Program.decode(code).of(is_split=isinstance(job, TaskJob))
         inputs = tuple(item.task for item in job.inputs)
         now = self._world.clock.now
-        execution = Execution(job.attempt, job.name, self._core.id, now, inputs, result_of_job(job, blobs))
+        wait_s = self._core.bookings.use_permit(job.attempt, 0.0, now) if period_of(job.needs) else 0.0
+        execution = Execution(job.attempt, job.name, self._core.id, now + wait_s, inputs, result_of_job(job, blobs))
         self._world.executions.append(execution)
         self._world.trace("start", self._core.id, repr(job.attempt))
         self._processes[job.attempt] = process = _Process(job, program, execution)
         self._check_room(job)
         is_doomed = self._life.error or self._life.is_hanging
-        self._later(_KILL_S if is_doomed else program.duration_s * self._life.slowness, process, self._continue)
+        self._later(
+            _KILL_S if is_doomed else wait_s + program.duration_s * self._life.slowness, process, self._continue
+        )
         if job.attempt in self._chains:
             self._later(_LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
