@@ -29,6 +29,7 @@ LONG_QUESTIONS = (
     "lost_hosts",
     "served_folders",
     "durable_loop",
+    "shared_limit",
     "membership",
     "membership_sizes",
     "million",

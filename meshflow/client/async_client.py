@@ -36,7 +36,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from meshflow.client.async_run_handle import AsyncPageRun, AsyncRetryPlan, AsyncRunHandle, awaitable_run
-from meshflow.client.async_wrappers import AsyncSchedules, awaitable
+from meshflow.client.async_wrappers import AsyncLimits, AsyncSchedules, awaitable
 from meshflow.client.client import Client, PageClient, SubmitOptions, page_address
 from meshflow.config.config import Config
 from meshflow.config.durations import Duration, wait_s
@@ -302,6 +302,11 @@ class AsyncClient:
     def schedules(self) -> AsyncSchedules:
         """The schedules of the mesh, which start runs regularly."""
         return AsyncSchedules(self.perform, self._blocking.schedules)
+
+    @property
+    def limits(self) -> AsyncLimits:
+        """The limits that all runs and calls of the mesh share."""
+        return AsyncLimits(self.perform, self._blocking.limits)
 
     def handle(self, record: RunRecord) -> AsyncRunHandle:
         """The handle of the run with this record."""

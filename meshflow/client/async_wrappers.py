@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
+from meshflow.client.limits import Limits
 from meshflow.client.schedules import Schedules
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.session.calls.argument_copies import copies_arguments
@@ -56,6 +57,14 @@ class AsyncSchedules(AsyncWrapper[Schedules]):
     resume = awaitable(Schedules.resume)
     watch = copies_arguments(awaitable(Schedules.watch))
     watch_packed = copies_arguments(awaitable(Schedules.watch_packed))
+
+
+class AsyncLimits(AsyncWrapper[Limits]):
+    """The limits of a mesh; see `Limits`."""
+
+    all = awaitable(Limits.all)
+    remove = awaitable(Limits.remove)
+    set = awaitable(Limits.set)
 
 
 class AsyncDocument(AsyncWrapper[DataStoreDocument]):
