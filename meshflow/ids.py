@@ -79,3 +79,13 @@ def is_calls(run: RunId) -> bool:
 def dag_run_name(run: RunId) -> str:
     """The name part of a dag run id, for example `main_dag:1`; empty for a workflow run."""
     return run.partition("/")[2]
+
+
+def account_of(user: str) -> str:
+    """The account in `account@host`. Equal accounts on different hosts count as one person."""
+    return user.rpartition("@")[0] or user
+
+
+def matches_user(user: str, wanted: str | None) -> bool:
+    """Whether a user is the `wanted` account or `account@host`. None matches all users, also an unknown one."""
+    return wanted is None or wanted in (user, account_of(user))

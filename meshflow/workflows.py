@@ -54,7 +54,7 @@ def stop_workflow(config: Config, *, names: str | Sequence[str] | None = None) -
     """
     from meshflow.client.offline import connect_or_offline
 
-    given = [names] if isinstance(names, str) else names
+    given = None if names is None else {names} if isinstance(names, str) else {*names}
     stopped: list[JobStats] = []
     failed: list[JobStats] = []
     with connect_or_offline(config) as client:

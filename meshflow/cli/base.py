@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.config.config import Config
     from meshflow.protocol.records import RunRecord
+    from meshflow.session.runs.handle import RunHandle
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -143,6 +144,29 @@ output_option = click.option(
     show_default=True,
 )
 
+user_options = stacked(
+    _kept("--user", metavar="NAME", help="Only what belongs to this user: an account, or ACCOUNT@HOST."),
+    _kept("--mine", is_flag=True, help="Only what belongs to your account, from any host."),
+)
+"""The options that `selected_user` reads."""
+
+yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask if other users are affected.")
+
+
+def selected_user() -> str | None:
+    """The user of `--user` or `--mine`; None: all users."""
+    options = _options()
+    if "user" in options and options.get("mine"):
+        raise click.UsageError("give either --user or --mine")
+    if options.get("mine"):
+        from meshflow.ids import account_of
+        from meshflow.system.users import current_user
+
+        return account_of(current_user())
+    if "user" in options and not options["user"].strip():
+        raise click.UsageError("--user is empty; expected an account, or ACCOUNT@HOST")
+    return options["user"].strip() if "user" in options else None
+
 
 def load_config() -> "Config":
     """The configuration of this call, including `--connect`. Prints which sections of Lightflow have no effect.
@@ -211,8 +235,17 @@ def has_connect_option() -> bool:
 
 
 def named_runs(client: "Client", reference: str) -> list["RunRecord"]:
-    """All open runs of the workflow with this name, or else the one run that `Client.run` finds."""
-    return client.runs(is_open=True, workflow=reference) or [client.run(reference).record]
+    """All open runs of the workflow with this name, or else the one of `named_run`. Only `selected_user` counts."""
+    return client.runs(is_open=True, workflow=reference, user=selected_user()) or [named_run(client, reference).record]
+
+
+def named_run(client: "Client", reference: str) -> "RunHandle":
+    """As `Client.run`, among the runs of `selected_user`."""
+    if (user := selected_user()) is None:
+        return client.run(reference)
+    from meshflow.client.run_search import find_run_of_user
+
+    return client.handle(find_run_of_user(client, reference, user))
 
 
 def _options() -> dict[str, str]:

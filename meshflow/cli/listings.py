@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import echo, hint
-from meshflow.cli.output import local_time, one_line, seconds, table
+from meshflow.cli.output import local_time, one_line, seconds, table, terminal_width
 from meshflow.client.documents import arguments_label
 from meshflow.core.reasons import Reason, failure_lines
-from meshflow.ids import NodeId
+from meshflow.ids import NodeId, account_of
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import MEMORY, describe, size_text
 from meshflow.session.runs.summary import RunSummary, summary_of_record
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from meshflow.views.nodes import NodeReport, Problem
     from meshflow.views.pools import PoolReport
     from meshflow.views.replicas import Replication
+    from meshflow.views.run import RunView
 
 
 def node_table(reports: Sequence["NodeReport"]) -> None:
@@ -104,6 +105,8 @@ def _count(report: "NodeReport", what: str) -> str:
 
 
 _ARGUMENTS_CHARS = 60
+_WIDE_COLUMNS = 160
+"""A narrower terminal shows users without their hosts."""
 
 
 def run_table(
@@ -113,7 +116,7 @@ def run_table(
     summaries: Mapping[str, RunSummary] | None = None,
 ) -> None:
     """Print workflow runs. `summaries` are those of `Summaries.of_records`; None: only the records are known."""
-    rows, now = [], time.time()
+    rows, now, is_narrow = [], time.time(), terminal_width() < _WIDE_COLUMNS
     for record in records:
         summary = summaries[record.run] if summaries else summary_of_record(record)
         text, origin = summary.text, _origin(record, time_format)
@@ -121,6 +124,7 @@ def run_table(
             text = origin if record.scheduled_by is None or summary.code == "paused_run" else f"{text}, {origin}"
         elif not record.state.is_final or not text:
             text = "; ".join(filter(None, (time_left(summary.likely_end_at, now), text, origin)))
+        text = "; ".join(filter(None, (text, _intervention(record))))
         rows.append(
             [
                 record.run,
@@ -130,14 +134,32 @@ def run_table(
                 seconds(record.ended_at - record.started_at) if record.ended_at and record.started_at else "",
                 f"{summary.counts.done}/{summary.counts.total}",
                 node_name(record.owner) if record.owner else "",
+                account_of(record.user) if is_narrow else record.user,
                 arguments_label(record.arguments, _ARGUMENTS_CHARS),
                 text,
             ]
         )
-    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "ARGUMENTS", "REASON"]
-    if not any(record.arguments for record in records):
-        headers, rows = [*headers[:-2], headers[-1]], [[*row[:-2], row[-1]] for row in rows]
-    table(headers, rows, has_notes=len(headers) - headers.index("OWNER") - 1)
+    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "USER", "ARGUMENTS", "REASON"]
+    for optional in ("USER", "ARGUMENTS"):
+        column = headers.index(optional)
+        if not any(row[column] for row in rows):
+            for row in (headers, *rows):
+                del row[column]
+    table(headers, rows, has_notes=1 + ("ARGUMENTS" in headers))
+
+
+def show_users(run: "RunRecord | RunView", indent: str = "") -> None:
+    """Print who has submitted a run, and who has stopped or paused the run, as far as this is known."""
+    submitted = run.user and f"{'retried' if run.retry_of else 'submitted'} by {run.user}"
+    if text := ", ".join(filter(None, (submitted, _intervention(run)))):
+        echo(indent + one_line(text))
+
+
+def _intervention(run: "RunRecord | RunView") -> str:
+    if run.stopped_by:
+        verb = run.state.value if run.state in (State.STOPPED, State.CANCELLED) else "asked to end"
+        return f"{verb} by {run.stopped_by}"
+    return f"paused by {run.paused_by}" if run.paused_by and not run.state.is_final else ""
 
 
 def _origin(record: RunRecord, time_format: str) -> str:

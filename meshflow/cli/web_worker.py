@@ -14,6 +14,7 @@ from meshflow.cli.base import command, mesh_options, open_reader
 from meshflow.client.documents import Document, run_document
 from meshflow.errors import UsageError
 from meshflow.strict_json import dumps
+from meshflow.system.users import acting_as
 from meshflow.web.attachments import attachment
 from meshflow.web.problems import describe_error
 
@@ -29,7 +30,8 @@ def main(descriptor: int) -> None:
     with open(os.dup(1), "w", encoding="ascii") as head, open(descriptor, "wb") as body:
         os.dup2(2, 1)  # Modules of users may print when they are imported.
         try:
-            status, headers = 200, _answer(request, body)
+            with acting_as(request.get("user", "")):
+                status, headers = 200, _answer(request, body)
         except (Exception, SystemExit) as problem:  # Code of users may raise anything.
             (content, status), headers = describe_error(problem), _JSON
             body.seek(0)

@@ -504,7 +504,7 @@ class PageClient(Client):
     def runs(  # type: ignore[override]  # JSON in place of records.
         self, *, is_open: bool | None = None, **filters: str | int | None
     ) -> list[dict[str, Any]]:
-        """The newest runs, as in `meshflow status -o json`. `filters`: `workflow`, `state`, `q`, `limit`."""
+        """The newest runs, as in `meshflow status -o json`. `filters`: `workflow`, `user`, `state`, `q`, `limit`."""
         query = {name: value for name, value in filters.items() if value is not None}
         if is_open is not None:
             if "state" in query:

@@ -94,6 +94,7 @@ def run_document(
         notes=[*notes.sentences(read_outcome(record).notes)],
         stop=None if record.stop is Stop.NONE else record.stop.value,
         stop_reason=record.stop_reason or None,
+        **user_fields(record),
         queue=record.queue,
         arguments=redacted_arguments(record.arguments),
         created_at=instant(record.created_at),
@@ -110,6 +111,14 @@ def run_document(
         label=arguments_label(record.arguments),
         now=None if summary is None or record.state.is_final else summary_document(summary),
     )
+
+
+def user_fields(run: "RunRecord | RunView | None") -> Document:
+    """Who has submitted, stopped and paused a run."""
+    if run is None:
+        return dict.fromkeys(("user", "stopped_by", "paused_by"))
+    paused_by = "" if run.state.is_final else run.paused_by
+    return {"user": run.user or None, "stopped_by": run.stopped_by or None, "paused_by": paused_by or None}
 
 
 def summary_document(summary: "RunSummary") -> Document:
@@ -141,6 +150,7 @@ def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
         started_at=instant(view.started_at),
         ended_at=instant(view.ended_at),
         owner=view.owner or None,
+        **user_fields(view),
         retry_of=view.retry_of,
         counts={"total": view.counts.total, "done": view.counts.done, "reused": view.reused},
         dags=[_dag_document(dag, dag.tasks if with_tasks else ()) for dag in view.dags.values()],
@@ -183,6 +193,7 @@ def task_document(dag: "DagView", task: "TaskView") -> Document:
         "is_reused": task.is_reused,
         "caller": None if task.caller is None else dag.tasks[task.caller].name,
         "is_caught": task.is_caught,
+        "sent_by": task.wait.value.user or None if task.wait and task.wait.value else None,
         "started_at": instant(task.started_at),
         "ended_at": instant(task.ended_at),
         "duration_s": elapsed(task),
@@ -399,6 +410,7 @@ def plan_document(plan: "Plan") -> Document:
         "schedule",
         plan.id,
         workflow=plan.workflow,
+        user=plan.user or None,
         cron=plan.schedule.cron,
         files=plan.files,
         timezone=plan.schedule.timezone,

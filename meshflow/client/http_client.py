@@ -32,6 +32,7 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import RunFailed
 from meshflow.session.runs.session import Session
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
+from meshflow.system.users import current_user
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, WaitTimeout
 from meshflow.views.rows import Row
@@ -62,7 +63,7 @@ class PageConnection:
             )
         query = {name: unquote(text) for name, _, text in (pair.partition("=") for pair in parts.query.split("&"))}
         token = (token or query.get("meshflow_token") or query.get("token", "")).strip()
-        self._headers = {"X-MeshFlow": "1"}
+        self._headers = {"X-MeshFlow": "1", "X-MeshFlow-User": quote(current_user(), safe="@")}
         if token:
             self._headers["Authorization"] = f"Bearer {query.get('token') or token}"
         if parts.password is not None:

@@ -128,8 +128,7 @@ class PlannedRetry:
         self._old_run, self._doubts = old.run, (*reloader.file_notes, *reloader.doubts)
         inspector = None if same_code else _inspector(client, old, self._submission)
         forced = [again] if isinstance(again, str) else list(again)
-        if remake:
-            forced.append(OTHER_VERSIONS)
+        forced += [OTHER_VERSIONS] if remake else []
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
             rerun_at_most_once=rerun_at_most_once,
@@ -137,6 +136,7 @@ class PlannedRetry:
             inspector=inspector,
             forced=forced,
             part_of=None if _part is None else _part[0],
+            user=client._user(),
         )
         self._old, self._forced, self._ignores_changes = old, forced, same_code
         self._changed_arguments = () if revision is None else tuple(revision.changed)

@@ -9,10 +9,10 @@ from contextlib import suppress
 from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import cached_property, partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from meshflow.ids import RunId, workflow_of
+from meshflow.ids import RunId, matches_user, workflow_of
 from meshflow.labels import ELLIPSIS, without_secrets
 from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
@@ -23,17 +23,16 @@ from meshflow.protocol.requests import GetBlob, GetField, ListRuns, Pickled
 from meshflow.protocol.row_inputs import inputs_in_labels, unpack_column
 from meshflow.session.runs.durable import CALLS_DAG
 from meshflow.session.runs.logs import read_attempts
+from meshflow.session.runs.pages import run_pages
 from meshflow.session.runs.summary import Summaries
 from meshflow.system.node_paths import with_slashes
 from meshflow.tasks.calls_task import calls_of
+from meshflow.views.references import LAST, Ambiguous, NotFound
 from meshflow.views.work import KEPT
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
     from meshflow.views.nodes import NodeReport
-
-_FIRST_PAGE, _LAST_PAGE = 64, 2048
-"""The number of records in a request grows, because most searches end among the newest runs."""
 
 _LARGE_ARGUMENT = re.compile(r"<\w+, \d+ bytes>")
 """Stands for a large argument in a record (`session/runs/creation.py`)."""
@@ -64,17 +63,25 @@ class Match(NamedTuple):
 
 def all_runs(client: "Session", workflow: str | None = None, before: float | None = None) -> Iterator[list[RunRecord]]:
     """The workflow runs that were created before a time, newest first, a page at a time."""
-    known: set[RunId] = set()
-    count = _FIRST_PAGE
-    while True:
-        found = client.ask(ListRuns(workflows_only=True, workflow=workflow, limit=count + len(known), before=before))
-        assert isinstance(found, tuple)
-        yield [record for record in found if record.run not in known]
-        if len(found) < count + len(known):
-            return
-        last_at = found[-1].created_at  # Several runs may have this time, so the next request includes it.
-        known = {record.run for record in found if record.created_at == last_at}
-        before, count = math.nextafter(last_at, math.inf), min(2 * count, _LAST_PAGE)
+    return run_pages(client, ListRuns(workflows_only=True, workflow=workflow, before=before))
+
+
+def find_run_of_user(client: "Session", reference: str, user: str) -> RunRecord:
+    """As `Client.run`, but `@last` and the name of a workflow mean the newest run of this user.
+
+    Raises:
+        NotFound: the user has no such run.
+        Ambiguous: several runs match, or the user's newest run may have lost its user.
+    """
+    for record in chain.from_iterable(all_runs(client, None if reference == LAST else reference)):
+        if not record.user and client.mesh.has_older_nodes():
+            raise Ambiguous(f"run {record.run} has no user, because nodes of version 0.3.0 record none; give an id")
+        if matches_user(record.user, user) and (reference != LAST or record.part_of is None):
+            return record
+    if not matches_user((record := client.run(reference).record).user, user):
+        whose = f"belongs to {record.user}" if record.user else "has no user"
+        raise NotFound(f"{user} has no run {reference!r}; run {record.run} {whose}")
+    return record
 
 
 def full_arguments(client: "Session", record: RunRecord, names: Collection[str] | None = None) -> dict[str, object]:
@@ -222,7 +229,9 @@ class RunSearch:
         states: Collection[str] = (),
         since: float = 0.0,
         before: float | None = None,
+        user: str | None = None,
     ) -> None:
+        self._user = user
         self._client, self._arguments = client, arguments or {}
         self._file = None if file is None else _FileQuery(file)
         self._workflow, self._states, self._since, self._before = workflow, states, since, before
@@ -251,6 +260,8 @@ class RunSearch:
         fits: dict[RunId, bool | None] = {}
         of_rows: dict[RunId, dict[str, str]] = {}
         for record in records:
+            if not matches_user(record.user, self._user):
+                continue
             if self._states and self._state_of(record) not in self._states:
                 continue
             own = full_arguments(self._client, record, self._arguments) if self._arguments else {}

@@ -26,7 +26,7 @@ from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import last_run
 from meshflow.core.upkeep.watches import EXISTING, STATUS, reason_of
 from meshflow.errors import StoreUnavailable, UsageError
-from meshflow.ids import RunId, new_run_id
+from meshflow.ids import RunId, matches_user, new_run_id
 from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, as_schedule
@@ -80,6 +80,8 @@ class Plan(Struct):
     """Why it starts no run now."""
     existing_count: int = 0
     """For a watch that was just added: the number of files that were there before it."""
+    user: str = ""
+    """Who has added the schedule, as `account@host`; empty: unknown."""
 
     @property
     def files(self) -> str | None:
@@ -242,7 +244,9 @@ class Schedules:
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()
     ) -> Entry[Recurring]:
-        record, requests = creation_requests(submission, id, time.time(), keep_going=keep_going)
+        record, requests = creation_requests(
+            submission, id, time.time(), keep_going=keep_going, user=self._client._user()
+        )
         record = as_schedule(replace(record, arguments=_fixed_arguments(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
         save_code(self._client, submission)
@@ -323,12 +327,13 @@ class Schedules:
     def _entries(self) -> list[Entry[Recurring]]:
         return SCHEDULES.read(self._client.ask(SCHEDULES.all()))
 
-    def _find(self, reference: str) -> Entry[Recurring]:
-        entries = self._entries()
+    def _find(self, reference: str, user: str | None = None) -> Entry[Recurring]:
+        entries = [entry for entry in self._entries() if matches_user(entry.value.user, user)]
         found = [entry for entry in entries if entry.name == reference]
         found = found or [entry for entry in entries if reference and entry.id.startswith(reference)]
         if not found:
-            raise NotFound(f"there is no schedule {reference!r}", "list them: meshflow schedule list")
+            whose = "" if user is None else f" of {user}"
+            raise NotFound(f"there is no schedule {reference!r}{whose}", "list them: meshflow schedule list")
         if len(found) > 1:
             listed = ", ".join(f"{entry.id} ({entry.name})" for entry in found)
             raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; give more of the id")
@@ -360,6 +365,7 @@ def _plan(entry: Entry[Recurring], last: RunRecord | None, status: WatchStatus |
         if next_at == math.inf
         else datetime.fromtimestamp(next_at, find_zone(entry.value.schedule.timezone)),
         last=last,
+        user=entry.value.user,
         reason=reason,
     )
 

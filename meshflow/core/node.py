@@ -8,6 +8,7 @@ to itself do not leave this module, but are processed by the same code as all ot
 import random
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Unpack
 
 from meshflow.core.lifetime import Lifetime
@@ -152,6 +153,7 @@ class Node:
         self._runs = Owner(
             me.id, self._asks, definitions, settings.claims, settings.owner, settings.dispatch, self.wall, now
         )
+        self._runs.dispatcher.shares.count_other_owners = partial(self._worker.user_turns.count_other_owners, me.id)
         self._callers = self._worker.callers
         self._watchers = Watchers()
         self._clients = Watchers()
@@ -298,7 +300,8 @@ class Node:
                 if is_caller:
                     self._callers.add(sender, now)
                 if is_caller or self._is_member(sender):
-                    self._worker.offered(sender, sum(queues.values()), None if is_caller else message.priority)
+                    priority = None if is_caller else message.priority
+                    self._worker.offered(sender, sum(queues.values()), priority, message.users)
             case ReportsAck(calls=calls) if calls is not None:
                 self._callers.reported(sender, calls, now)
             case ReportsAck(run=run, upto=upto):

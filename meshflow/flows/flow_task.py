@@ -50,6 +50,7 @@ from meshflow.session.runs.data import save_data
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.placement import placed_like
 from meshflow.session.runs.session import Session
+from meshflow.system.users import acting_as
 
 _POLL_S = 1.0
 """Each check takes three small requests to the store, and a failure is reported at most this much later."""
@@ -195,7 +196,7 @@ def submit_part(client: Session, submission: Submission, run: RunId, parent_run:
         submission = placed_like(submission, wire.decode(WorkflowSpec, stored), client.mesh)
     save_code(client, submission)
     save_data(client.mesh, run, submission.data)
-    record, requests = creation_requests(submission, run, time.time(), part_of=parent_run)
+    record, requests = creation_requests(submission, run, time.time(), part_of=parent_run, user=client._user())
     for request in requests:
         if isinstance(answer := client.ask(request), Refused):
             raise UsageError(f"flow {record.name!r} cannot be submitted: {answer.reason}")
@@ -206,11 +207,12 @@ def submit_part(client: Session, submission: Submission, run: RunId, parent_run:
 def propagate_cancel(run: RunId, flow_run: RunId) -> None:
     """Cancel the run of a flow if the run of flows was cancelled."""
     with Session() as client:  # The cancellation may have interrupted a request of the other session.
-        if client.load(run).stop is not Stop.CANCEL:
+        if (parent := client.load(run)).stop is not Stop.CANCEL:
             return
         record = client.ask(LoadRun(flow_run))
         if isinstance(record, RunRecord):
-            client.handle(record).cancel(CANCELLED)
+            with acting_as(parent.stopped_by):
+                client.handle(record).cancel(CANCELLED)
 
 
 def record_failure(store: DataStoreDocument, run: RunId, flow: str) -> None:
@@ -247,10 +249,12 @@ def propagate_stop(signal: TaskSignal, client: Session, parent_run: RunId, run: 
     def watch() -> None:
         ready, _, _ = select.select([fileno, reader], [], [])
         if fileno in ready:
-            if client.load(parent_run).stop is Stop.CANCEL:
-                run.cancel(CANCELLED)
-            else:
-                run.stop("the run of flows was stopped")
+            parent = client.load(parent_run)
+            with acting_as(parent.stopped_by):
+                if parent.stop is Stop.CANCEL:
+                    run.cancel(CANCELLED)
+                else:
+                    run.stop("the run of flows was stopped")
 
     watcher = Thread(target=watch, daemon=True)
     watcher.start()

@@ -39,7 +39,7 @@ from meshflow.protocol.structs import replace
 from meshflow.sources import importer, notebook
 from meshflow.sources.program import ProgramContext, load_context, make_trailer, read_trailer
 from meshflow.sources.state import call_settings, module_values, settings
-from meshflow.system.error_analysis import classify_error, foreign_text, program_of
+from meshflow.system.error_analysis import classify_error, foreign_text, permission_remark, program_of
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
 
@@ -487,17 +487,17 @@ def _call(
 def _dump_error(exc: BaseException, cause: Cause | None = None) -> _Error:
     """The exception if it can be pickled and created again, its message, and its traceback, beginning with the user's
     code. Without a `cause`, the exception determines the cause."""
-    place = misfit.place()
-    if place:
+    place, info = misfit.place(), classify_error(exc)
+    for note in filter(None, (place, permission_remark(exc, info))):
         with suppress(*USER_ERRORS):  # The error may be a frozen dataclass.
-            exc.add_note(place)
+            exc.add_note(note)
     where = f"on node {misfit.node_name!r}\n" if misfit.node_name and not place else ""
     trace = exc.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         trace = trace.tb_next
     error = call_error(
         pickle_error(exc),
-        OutcomeFacts(cause or (Cause.COMMAND_FAILED if program_of(exc) else Cause.RAISED), classify_error(exc)),
+        OutcomeFacts(cause or (Cause.COMMAND_FAILED if program_of(exc) else Cause.RAISED), info),
         _escape_surrogates(_summary(exc)),
         _escape_surrogates(where + _format_traceback(exc, trace)),
     )

@@ -235,6 +235,7 @@ class Recurring(NamedTuple):
     snapshot: str
     source: str
     keep_going: bool
+    user: str = ""
 
 
 def _recurring(record: RunRecord) -> Recurring:

@@ -16,6 +16,8 @@ class SentValue(Struct, tag=175):
     """False: the text is as a person has typed it."""
     context: str = ""
     """In a retry, for a value that a called wait has got before: only a wait with this context gets it."""
+    user: str = ""
+    """Who has sent the value."""
 
 
 class ValueWait(Struct, tag=176):

@@ -129,6 +129,8 @@ class Offer(Struct, tag=7):
     """Whether the sender is a client that offers its calls. Offers of other strangers are ignored."""
     priority: int = 0
     """The highest priority of these jobs."""
+    users: dict[str, int] = field(default_factory=dict)
+    """The same for the account of each user with such jobs; empty: no user is known."""
 
 
 class Demand(Struct, tag=8):
@@ -182,6 +184,8 @@ class Work(Struct, tag=9):
     """The number of further jobs that wait here, for each node that could serve them, rounded up."""
     priority: int = 0
     """The highest priority of these further jobs."""
+    users: dict[str, int] = field(default_factory=dict)
+    """As in Offer. A client names its user only there."""
 
     def __post_init__(self) -> None:
         read_jobs(self)

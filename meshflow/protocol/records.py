@@ -173,6 +173,12 @@ class RunRecord(Struct, tag=69):
     """Whether a failure blocks only the tasks behind it."""
     foreground: str = ""
     """The id of the command whose private node runs it (`session/history/`); empty: the mesh runs it."""
+    user: str = ""
+    """Who has submitted or retried the run, or added its schedule, as `account@host`; empty: unknown."""
+    stopped_by: str = ""
+    """The user who has asked for `stop`; empty: unknown, or no user."""
+    paused_by: str = ""
+    """The user who has set `paused_at`."""
 
 
 class Claimed(Struct, tag=60):

@@ -95,6 +95,8 @@ class AskStop(Struct, tag=94):
     run: RunId
     stop: Stop
     reason: str
+    user: str = ""
+    """Becomes `stopped_by`, whenever the reason is stored."""
 
 
 class PauseRun(Struct, tag=118):
@@ -103,6 +105,7 @@ class PauseRun(Struct, tag=118):
 
     run: RunId
     at: float | None
+    user: str = ""
 
 
 PAUSED_BLOB = "paused"

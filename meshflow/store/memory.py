@@ -246,7 +246,7 @@ class MemoryStore:
         record = self._runs.get(request.run)
         if record is None or record.state.is_final:
             return False
-        self._runs[request.run] = with_pause(record, request.at)
+        self._runs[request.run] = with_pause(record, request)
         return True
 
     def _ask_stop(self, request: AskStop) -> bool:
@@ -254,7 +254,9 @@ class MemoryStore:
         if record is None or record.state.is_final:
             return False
         if record.stop.value in outranked_by(request.stop):
-            self._runs[request.run] = replace(record, stop=request.stop, stop_reason=request.reason)
+            self._runs[request.run] = replace(
+                record, stop=request.stop, stop_reason=request.reason, stopped_by=request.user
+            )
         return True
 
     # --- removal ---

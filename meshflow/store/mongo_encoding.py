@@ -155,6 +155,8 @@ def decode_run(doc: Bson) -> RunRecord:
     """The run record for a stored form."""
     changes = {name: decode_tree(doc[name]) for name in PROGRESS}
     changes |= {"state": State(doc["state"]), "stop": Stop(doc["stop"])}
+    if "stopped_by" in doc:
+        changes["stopped_by"] = doc["stopped_by"]
     return replace(as_read(wire.decode(RunRecord, doc["created"])), **changes)
 
 

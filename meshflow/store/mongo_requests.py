@@ -321,13 +321,14 @@ class MongoRequests:
         doc = self._runs.read(query, ["created"])
         if doc is None:
             return False
-        changed = wire.encode(with_pause(wire.decode(RunRecord, doc["created"]), request.at))
+        changed = wire.encode(with_pause(wire.decode(RunRecord, doc["created"]), request))
         return self._runs.update(query, {"$set": {"created": changed}, **TOUCH})
 
     def _ask_stop(self, request: AskStop) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
         lower = {"stop": {"$in": list(outranked_by(request.stop))}}
         stop_fields = {"stop": request.stop.value, "stop_reason": escape_surrogates(request.reason)}
+        stop_fields["stopped_by"] = escape_surrogates(request.user)
         if self._runs.update({**query, **lower}, {"$set": stop_fields, **TOUCH}):
             return True
         return self._runs.update(query, TOUCH)

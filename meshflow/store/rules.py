@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.records import Batch, Entry, PackEnded, RunRecord, State, Stop, TaskEnded, Value
-from meshflow.protocol.requests import ReadLog, WriteOutput
+from meshflow.protocol.requests import PauseRun, ReadLog, WriteOutput
 from meshflow.protocol.structs import replace
 
 T = TypeVar("T")
@@ -90,9 +90,11 @@ def order_of_output(chunk: WriteOutput) -> tuple[object, ...]:
     return (chunk.at, chunk.offset, chunk.run, chunk.task, chunk.attempt, chunk.stream)
 
 
-def with_pause(record: RunRecord, at: float | None) -> RunRecord:
+def with_pause(record: RunRecord, request: PauseRun) -> RunRecord:
     """The record after a `PauseRun`."""
-    return record if at is not None and record.paused_at is not None else replace(record, paused_at=at)
+    if request.at is None:
+        return replace(record, paused_at=None, paused_by="")
+    return record if record.paused_at is not None else replace(record, paused_at=request.at, paused_by=request.user)
 
 
 def as_stored(record: RunRecord) -> RunRecord:

@@ -370,7 +370,7 @@ class _Session(Statements):
     def _pause(self, request: PauseRun) -> bool:
         """The time is in the encoded record. With a new column, nodes of version 0.1.0 could not share the file."""
         for (created,) in self._select(f"SELECT created FROM runs WHERE run = ? AND {IS_OPEN}", request.run):
-            changed = wire.encode(with_pause(wire.decode(RunRecord, created), request.at))
+            changed = wire.encode(with_pause(wire.decode(RunRecord, created), request))
             return self._change("UPDATE runs SET created = ? WHERE run = ?", changed, request.run)
         return False
 
@@ -381,6 +381,11 @@ class _Session(Statements):
             f" AND stop IN ({', '.join('?' * len(lower))})",
             *(request.stop.value, escape_surrogates(request.reason), request.run, *lower),
         )
+        if is_changed:  # The user is in the encoded record, like the time of a pause.
+            ((created,),) = self._select("SELECT created FROM runs WHERE run = ?", request.run)
+            if (record := wire.decode(RunRecord, created)).stopped_by != request.user:
+                changed = wire.encode(replace(record, stopped_by=request.user))
+                self._change("UPDATE runs SET created = ? WHERE run = ?", changed, request.run)
         return is_changed or bool(self._select(f"SELECT 1 FROM runs WHERE run = ? AND {IS_OPEN}", request.run))
 
     # --- log, output, nodes ---

@@ -54,6 +54,18 @@ def classify_error(exc: BaseException) -> ErrorInfo:
     return replace(best, type_name=type(exc).__name__)
 
 
+def permission_remark(exc: BaseException, error: ErrorInfo) -> str:
+    """For a permission error, the account that lacks the permission, which need not be the submitter's. Else empty."""
+    if error.kind is not ErrorKind.HOST:
+        return ""
+    is_denied = error.errno in (errno.EACCES, errno.EPERM)
+    if not is_denied and not any(isinstance(each, PermissionError) for each in error_chain(exc)):
+        return ""
+    from meshflow.system.users import process_user
+
+    return f"the node runs tasks as {process_user()}"
+
+
 def exit_error(code: int) -> ErrorInfo:
     """The description of a process that has ended with this exit status, or with the signal `-code`."""
     number = -code if code < 0 else code - _SIGNAL_BASE

@@ -22,7 +22,7 @@ from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
-from meshflow.protocol.records import Batch, RunEnded, RunRecord
+from meshflow.protocol.records import Batch, RunEnded, RunRecord, StopAsked
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, ReadOutput, Request
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.models import JobEvent
@@ -154,6 +154,8 @@ class Follower:
             # The log that names this dag run is behind. Later, this batch is read with the dag run's own log.
             self._logs[self.run].read_at = now
             return
+        if log.run == self.run and StopAsked in map(type, push.batch.entries):
+            self._has_record = False  # Only the current record has `stopped_by`.
         log.hold(push.batch)
         self._advance(now)
 

@@ -190,6 +190,8 @@ class RunView:
         self.start_at: float | None = None
         """The wall clock time before which the run does not start; None: it starts at once."""
         self.is_foreground = False
+        self.user = self.stopped_by = self.paused_by = ""
+        """Who has submitted, stopped and paused the run, as `account@host`; empty: nobody, or unknown."""
         self.paused_at: float | None = None
         """Since when the run is paused; None: it is not."""
         self.stopping: Stopping | None = None
@@ -217,6 +219,7 @@ class RunView:
         self.created_at, self.start_at, self.paused_at = record.created_at, record.start_at, record.paused_at
         self.workflow, self.retry_of, self.reused = record.workflow, record.retry_of, record.reused
         self._keep_going = record.keep_going
+        self.user, self.stopped_by, self.paused_by = record.user, record.stopped_by, record.paused_by
         if record.stop is not Stop.NONE and self.stopping is None:
             self.stopping = Stopping(Outcome(Cause.STOP_REQUESTED, record.stop_reason), None)
         if not is_new:

@@ -18,6 +18,7 @@ from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import MeshflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.folders import FolderIdentity
+from meshflow.system.error_analysis import classify_error, permission_remark
 from meshflow.system.folder_identity import sees
 from meshflow.system.permissions import with_own_umask
 from meshflow.values.channel import Channel, ChannelBroken
@@ -112,6 +113,8 @@ class FolderSession:
         except MeshflowError as error:
             index = ERRORS.index(type(error) if type(error) in ERRORS else VolumeFailed)
             place = f" (on {os.uname().nodename}, which serves the volume)" if ERRORS[index] is VolumeFailed else ""
+            if remark := permission_remark(error, classify_error(error)):  # The task gets only the text.
+                place += f" ({remark})"
             return ERROR, (index, f"{error}{place}")
         finally:  # Whatever has happened, the file of the request precedes the answer.
             deque(self._incoming, maxlen=0)

@@ -14,6 +14,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import unquote
 
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
@@ -27,6 +28,7 @@ from meshflow.protocol.requests import GetField
 from meshflow.session.runs.logs import stored_lines
 from meshflow.session.runs.sending import send_value
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
+from meshflow.system.users import acting_as, current_user, process_user
 from meshflow.views.output import Line
 from meshflow.web import output, queries
 from meshflow.web.attachments import attachment
@@ -94,7 +96,8 @@ class Api(QueryContext):
             try:
                 if any(len(text) > _MAX_TEXT_CHARS for text in request.query_params.values()):
                     raise UsageError(f"a parameter in the address has more than {_MAX_TEXT_CHARS} characters")
-                return await endpoint.handler(self, request)
+                with acting_as(_user_of(request)):
+                    return await endpoint.handler(self, request)
             except Exception as problem:
                 if not isinstance(problem, MeshflowError):
                     _log.exception("%s %s has failed", endpoint.method, endpoint.path)
@@ -104,7 +107,7 @@ class Api(QueryContext):
 
     async def in_worker(self, action: str, timeout_s: float = _COMMAND_S, **details: object) -> StreamingResponse:
         """The answer of a process that may run code of users."""
-        return await answer_of_worker(self._options, {"action": action, **details}, timeout_s)
+        return await answer_of_worker(self._options, {"action": action, "user": current_user(), **details}, timeout_s)
 
     async def values(self, action: str, request: Request, timeout_s: float = _COMMAND_S, **details: object) -> Response:
         """The same for the values of the run in the request. Of an ended run, they are read only once."""
@@ -123,6 +126,14 @@ class Api(QueryContext):
             return run.id, ""
         fields = self.client.ask(GetField(run.id, "data", ""))
         return run.id, hashlib.sha256(ascii(fields).encode()).hexdigest()
+
+
+def _user_of(request: Request) -> str:
+    """The user that the request names. A browser names none, and acts as the account that serves the dashboard."""
+    user = unquote(request.headers.get("x-meshflow-user", "")).strip()
+    if len(user.encode()) > _MAX_NAME_BYTES or not user.isprintable():
+        raise UsageError(f"the header X-MeshFlow-User is {user!r:.60}; expected a short name, such as alice@laptop")
+    return user or f"{process_user()}/web"
 
 
 def json_response(content: Document, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
@@ -316,6 +327,7 @@ ENDPOINTS = (
     Endpoint("POST", "/nodes/{node}/drain", _query(_drain), "Let a node finish its tasks and leave."),
     Endpoint("GET", "/runs", _query(queries.runs), "Runs, newest first.",
              {"q": "words that a run has to have, or NAME=VALUE", "state": "states, with commas", "workflow": "a name",
+              "user": "an account, or account@host",
               "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Endpoint("POST", "/runs", _submit, "Submit a workflow.",
              body={"workflow": "its name", "arguments": "an object with its arguments", "priority": "a whole number",

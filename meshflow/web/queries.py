@@ -35,7 +35,7 @@ from meshflow.client.run_search import RunSearch, all_runs
 from meshflow.core.reasons import awaited_value, failures
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
-from meshflow.ids import dag_run_name, is_calls, workflow_of
+from meshflow.ids import dag_run_name, is_calls, matches_user, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State
@@ -238,10 +238,10 @@ def _with_words(context: QueryContext, records: list[RunRecord], words: Sequence
 
 
 def _pages(context: QueryContext, request: QueryRequest) -> Iterator[list[RunRecord]]:
-    """The runs of the workflow and the time in the request."""
-    since = _time(request, "since") or 0.0
+    """The runs of the workflow, the user and the time in the request."""
+    since, user = _time(request, "since") or 0.0, request.query_params.get("user") or None
     for page in all_runs(context.client, request.query_params.get("workflow") or None, _time(request, "before")):
-        yield [record for record in page if record.created_at >= since]
+        yield [record for record in page if record.created_at >= since and matches_user(record.user, user)]
         if page and page[-1].created_at < since:
             return
 

@@ -17,6 +17,7 @@ from meshflow.ids import RunId, flow_run_id
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import LoadRun
 from meshflow.session.connection.connect import open_mesh
+from meshflow.system.users import acting_as, process_user
 from meshflow.views.references import WaitTimeout
 from tests.flows.conftest import Composer, mapped
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client
@@ -203,7 +204,8 @@ def test_flow_output_is_streamed_while_running(client: Client, composed: Compose
 
 @pytest.mark.parametrize("way", ["cancel", "stop"])
 def test_stop_and_cancel_propagate_to_flows(client: Client, composed: Composer, waiting: Path, way: str) -> None:
-    run = composed("left").run({"left-folder": str(waiting), "left-other": "nobody"}, client=client)
+    with acting_as("ann@laptop"):
+        run = composed("left").run({"left-folder": str(waiting), "left-other": "nobody"}, client=client)
     eventually((waiting / "left").exists, "the flow runs")
     flow = client.run(flow_run_id(run.id, "left"))
     if way == "cancel":
@@ -214,6 +216,7 @@ def test_stop_and_cancel_propagate_to_flows(client: Client, composed: Composer, 
         eventually(lambda: client.load(flow.id).stop is Stop.STOP, "the flow is asked to stop")
         (waiting / "nobody").touch()  # The task that runs is awaited.
         assert (flow.wait(PATIENCE_S), run.wait(PATIENCE_S)) == (State.STOPPED, State.STOPPED)
+    assert (flow.record.user, flow.record.stopped_by) == ("ann@laptop", process_user())
 
 
 def test_flow_starts_once_even_if_node_waiting_for_it_dies(

@@ -216,7 +216,8 @@ class RunContract(ContractPart):
             (Stop.NONE, "six", Stop.CANCEL, "three"),
         )
         for stop, reason, stop_then, reason_then in steps:
-            assert ask(store, AskStop(RUN, stop, reason)) is True
+            assert ask(store, AskStop(RUN, stop, reason, f"{reason}@lab")) is True
+            assert load(store).stopped_by == (reason_then and f"{reason_then}@lab")
             assert (load(store).stop, load(store).stop_reason) == (stop_then, reason_then)
 
     @pytest.mark.parametrize("state", FINAL_STATES)

@@ -13,6 +13,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import UpdateRun
+from meshflow.system.users import process_user
 from meshflow.web.api import ENDPOINTS, openapi
 from meshflow.web.server import PAGE, application, is_local
 from tests.client.fake_mesh import FakeMesh
@@ -203,3 +204,13 @@ def test_metrics_and_healthz_endpoints_respond(page: TestClient) -> None:
     assert {"meshflow_nodes 2.0", "meshflow_open_runs 1.0", 'meshflow_waiting_jobs{queue="gpu"} 1.0'} <= set(lines)
     assert 'meshflow_ended_tasks_total{node="alice"} 7.0' in lines
     assert (page.get("/healthz").status_code, page.get("/healthz").text) == (200, "ok\n")
+
+
+def test_a_request_acts_as_the_user_that_it_names_or_as_the_dashboard(page: TestClient) -> None:
+    path, headers = f"/api/v1/runs/{OPEN.run}", {"X-MeshFlow": "1"}
+    assert page.post(f"{path}/stop", headers=headers | {"X-MeshFlow-User": "a%0Ab"}).status_code == 400
+    page.post(f"{path}/pause", headers=headers)
+    page.post(f"{path}/stop", headers=headers | {"X-MeshFlow-User": "zo%C3%AB@laptop"})
+    found = page.get(path).json()
+    assert (found["stopped_by"], found["paused_by"]) == ("zoë@laptop", f"{process_user()}/web")
+    assert page.get("/api/v1/runs?user=zoë").json()["items"] == []

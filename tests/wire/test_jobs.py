@@ -60,7 +60,7 @@ def test_every_kind_has_fixed_bytes() -> None:
 @each_kind
 def test_a_job_is_sent_and_read_as_its_fixed_bytes(job: Job) -> None:
     work = Work((job,), {}, 0)
-    assert wire.encode_message(work).hex() == f"01920994{SENT[job][8:]}00"  # `Work` has one more field now.
+    assert wire.encode_message(work).hex() == f"01920995{SENT[job][8:]}0080"  # `Work` has two more fields now.
     assert wire.decode_message(bytes.fromhex(SENT[job]), 1000) == work
 
 

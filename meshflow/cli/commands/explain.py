@@ -5,11 +5,18 @@ import time
 
 import click
 
-from meshflow.cli.base import command, mesh_options, open_reader, output_option
+from meshflow.cli.base import (
+    command,
+    mesh_options,
+    named_run,
+    open_reader,
+    output_option,
+    user_options,
+)
 from meshflow.cli.completion import runs
-from meshflow.cli.listings import show_reason
+from meshflow.cli.listings import show_reason, show_users
 from meshflow.cli.output import print_json
-from meshflow.client.documents import document, reason_document
+from meshflow.client.documents import document, reason_document, user_fields
 from meshflow.core.reasons import failures, of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.protocol.outcome_adapter import read_outcome
@@ -22,6 +29,7 @@ from meshflow.views.references import LAST, NotFound
 
 @command("explain")
 @click.argument("reference", metavar="RUN[/TASK]", default=LAST, shell_complete=runs)
+@user_options
 @output_option
 @mesh_options
 def explain(reference: str, output: str) -> None:
@@ -31,10 +39,10 @@ def explain(reference: str, output: str) -> None:
     several dag runs have one, name the dag run, too: @last/main:1/fit. The id of a schedule tells why it starts no run.
     """
     name, _, task = reference.partition("/")
-    debug = ""
+    debug, record = "", None
     with open_reader() as client:
         try:
-            run = client.run(name)
+            run = named_run(client, name)
         except NotFound as unknown:
             try:
                 subject, reason = name, client.schedules.explain(reference)
@@ -44,14 +52,17 @@ def explain(reference: str, output: str) -> None:
             subject, reason = None, of_store(f"run {name!r}", store_error_of(client.nodes(), problem))
         else:
             subject, reason = f"{run.id}/{task}" if task else run.id, run.explain(task or None)
+            record = run.record
             if reason.code == "failed" and output == "text":
                 debug = _debug_command(run, task)
             elif not task and any(note.topic is Topic.FAILED_CALLS for note in read_outcome(run.record).notes):
                 debug = f"meshflow debug {run.id}"
     if output == "json":
-        print_json(document("explanation", subject, **reason_document(reason)))
+        print_json(document("explanation", subject, **reason_document(reason), **user_fields(record)))
     else:
         show_reason(reason, time.time())
+        if record is not None and not task:
+            show_users(record, "  ")
         if debug:
             click.echo(f"  to debug: {click.style(debug, bold=True)}")
 

@@ -2,16 +2,33 @@
 
 import os
 import time
+from typing import TYPE_CHECKING
 
 import click
 
 from meshflow.cli.arguments import TIME_WITH_UNIT
-from meshflow.cli.base import command, echo, hint, load_config, mesh_options, output_option
+from meshflow.cli.base import (
+    command,
+    echo,
+    hint,
+    is_terminal,
+    load_config,
+    mesh_options,
+    output_option,
+    selected_user,
+    user_options,
+    yes_option,
+)
+from meshflow.cli.other_users import confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, instant, listing, run_document, size
 from meshflow.protocol.records import RunRecord, State
 from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from meshflow.config.config import Config
+    from meshflow.core.upkeep.cleaner import Rule
 
 _FINAL = [state.value for state in State if state.is_final and state not in (State.LOST, State.SKIPPED)]
 """The possible final states of a workflow run. The other states are for tasks."""
@@ -45,6 +62,8 @@ def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -
     "--old-files", metavar="FOLDER|WORKFLOW", help="Remove the replaced files of these volumes instead of runs."
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be removed.")
+@user_options
+@yes_option
 @output_option
 @mesh_options
 def gc(
@@ -57,6 +76,7 @@ def gc(
     results: bool,
     old_files: str | None,
     dry_run: bool,
+    yes: bool,
     output: str,
 ) -> None:
     """Remove ended runs permanently, with their logs, results, data and output.
@@ -76,14 +96,22 @@ def gc(
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
     """
     from meshflow.core.upkeep.cleaner import Rule
-    from meshflow.session.runs.gc import clean, connect_store
 
+    user = selected_user()
+    if user and (old_files is not None or results or cache):
+        raise click.UsageError(
+            "only runs have a user; --user and --mine do not go with --cache, --results or --old-files"
+        )
     if old_files is not None:
         if keep is not None or workflow is not None or states or output_only or cache or results:
             raise click.UsageError("--old-files takes only --older-than and --dry-run; leave out the other options")
         _remove_old_files(old_files, older_than or 0.0, output, is_dry=dry_run)
         return
-    if older_than is None and keep is None and (workflow is not None or states or output_only or dry_run or results):
+    if (
+        older_than is None
+        and keep is None
+        and (workflow is not None or user or states or output_only or dry_run or results)
+    ):
         raise click.UsageError(f"say which {'results' if results else 'runs'}: --older-than AGE, --keep N, or both")
     if results:
         if states or output_only or cache:
@@ -92,11 +120,22 @@ def gc(
         return
     now = time.time()
     ended_before = None if older_than is None else now - older_than
-    rule = Rule(ended_before, keep, workflow, states, output_only)
+    rule = Rule(ended_before, keep, workflow, states, output_only, user)
+    _remove_runs(rule, now, older_than, output, cache=cache, dry_run=dry_run, yes=yes)
+
+
+def _remove_runs(
+    rule: "Rule", now: float, older_than: float | None, output: str, *, cache: bool, dry_run: bool, yes: bool
+) -> None:
+    from meshflow.session.runs.gc import clean, connect_store
+
+    output_only = rule.output_only
     lists_runs = dry_run or output == "json"
     removed: list[RunRecord] = []
     config = load_config()
-    age_s = None if workflow is not None or states or output_only else older_than
+    age_s = None if rule.workflow is not None or rule.user or rule.states or output_only else older_than
+    if not (dry_run or yes) and is_terminal():
+        _confirm(config, rule, now)
     environments = _remove_environments(config.settings.node.environments, age_s, output, is_dry=dry_run)
     with connect_store(config) as (perform, node_name):
         on_removed = removed.extend if lists_runs else lambda _: None
@@ -115,6 +154,15 @@ def gc(
         hint(f"would remove {runs_text}")
     else:
         echo(f"removed {runs_text}: {cleaning.row_count} rows, {size(cleaning.size_bytes)}")
+
+
+def _confirm(config: "Config", rule: "Rule", now: float) -> None:
+    from meshflow.session.runs.gc import clean, connect_store
+
+    matching: list[RunRecord] = []
+    with connect_store(config) as (perform, _):
+        clean(perform, [rule], now, matching.extend, is_dry=True)
+    confirm_runs("Remove the output anyway?" if rule.output_only else "Remove anyway?", matching, yes=False)
 
 
 def _remove_environments(setting: str, age_s: float | None, output: str, *, is_dry: bool) -> list[str]:

@@ -4,9 +4,19 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import SETTINGS, Command, is_terminal, load_config, mesh_options, open_client
+from meshflow.cli.base import (
+    SETTINGS,
+    Command,
+    is_terminal,
+    load_config,
+    mesh_options,
+    open_client,
+    selected_user,
+    user_options,
+)
 from meshflow.cli.commands.submit import submit
 from meshflow.cli.commands.workflows import workflows
+from meshflow.cli.other_users import confirm_runs, confirm_shutdown
 from meshflow.cli.output import colored, local_time
 from meshflow.client.documents import plain
 from meshflow.system.platforms import require_linux
@@ -33,13 +43,20 @@ workflow.add_command(submit, "start")
 @workflow.command("stop", cls=Command)
 @click.argument("names", nargs=-1)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@user_options
 @mesh_options
 def stop_(names: tuple[str, ...], yes: bool) -> None:
     """Stop the open runs of the workflows with these NAMES or ids; without names, all open runs."""
+    from meshflow.client.offline import connect_or_offline
     from meshflow.workflows import stop_workflow
 
-    _confirm(f"Stop {', '.join(names) if names else 'all workflows'}?", yes=yes)
-    stopped, failed = stop_workflow(load_config(), names=names or None)
+    config = load_config()
+    with connect_or_offline(config) as client:
+        records = client.runs(is_open=True, user=selected_user())
+    records = [record for record in records if not names or record.run in names or record.name in names]
+    if not confirm_runs("Stop anyway?", records, yes=yes):
+        _confirm(f"Stop {', '.join(names) if names else 'all workflows'}?", yes=yes)
+    stopped, failed = stop_workflow(config, names=[record.run for record in records])
     for job in stopped:
         click.echo(f"{job.id}  {job.name}  is asked to end")
     for job in failed:
@@ -99,8 +116,10 @@ def stop_worker_(ids: tuple[str, ...], yes: bool) -> None:
     """Drain the workers with these names or IDS; without names, all workers."""
     from meshflow.workers import stop_worker
 
-    _confirm(f"Stop {', '.join(ids) if ids else 'all workers'}?", yes=yes)
-    stop_worker(load_config(), worker_ids=ids or None)
+    config = load_config()
+    if not confirm_shutdown(config, yes=yes):
+        _confirm(f"Stop {', '.join(ids) if ids else 'all workers'}?", yes=yes)
+    stop_worker(config, worker_ids=ids or None)
 
 
 @worker.command("status", cls=Command)

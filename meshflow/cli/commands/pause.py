@@ -2,8 +2,18 @@
 
 import click
 
-from meshflow.cli.base import command, echo, mesh_options, named_runs, open_controller, output_option
+from meshflow.cli.base import (
+    command,
+    echo,
+    mesh_options,
+    named_runs,
+    open_controller,
+    output_option,
+    user_options,
+    yes_option,
+)
 from meshflow.cli.completion import runs
+from meshflow.cli.other_users import confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, listing
 
@@ -12,31 +22,37 @@ _references = click.argument("references", nargs=-1, required=True, metavar="RUN
 
 @command("pause")
 @_references
+@user_options
+@yes_option
 @output_option
 @mesh_options
-def pause(references: tuple[str, ...], output: str) -> None:
+def pause(references: tuple[str, ...], yes: bool, output: str) -> None:
     """Pause runs: running tasks finish, and no further task starts until `meshflow resume`.
 
     RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
     """
-    _change(references, "pause", "is paused", output)
+    _change(references, "pause", "is paused", output, yes=yes)
 
 
 @command("resume")
 @_references
+@user_options
+@yes_option
 @output_option
 @mesh_options
-def resume(references: tuple[str, ...], output: str) -> None:
+def resume(references: tuple[str, ...], yes: bool, output: str) -> None:
     """Let paused runs continue.
 
     RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
     """
-    _change(references, "resume", "continues", output)
+    _change(references, "resume", "continues", output, yes=yes)
 
 
-def _change(references: tuple[str, ...], verb: str, outcome: str, output: str) -> None:
+def _change(references: tuple[str, ...], verb: str, outcome: str, output: str, *, yes: bool) -> None:
     with open_controller() as client:
-        handles = [client.handle(record) for each in references for record in named_runs(client, each)]
+        records = [record for each in references for record in named_runs(client, each)]
+        confirm_runs(f"{verb.capitalize()} anyway?", [each for each in records if not each.state.is_final], yes=yes)
+        handles = map(client.handle, records)
         results = [
             document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles
         ]

@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.arguments import parse_pairs
-from meshflow.cli.base import command, hint, load_config, mesh_options, open_reader, output_option
+from meshflow.cli.base import (
+    command,
+    hint,
+    load_config,
+    mesh_options,
+    open_reader,
+    output_option,
+    selected_user,
+    user_options,
+)
 from meshflow.cli.completion import workflows
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import listing, run_document
@@ -43,6 +52,7 @@ _MAX_FILES = 3
 @click.option("--since", metavar="WHEN", help="Only runs since a time (today, 2026-03-01), or for this long (7d).")
 @click.option("--before", metavar="WHEN", help="Only earlier runs.")
 @click.option("-l", "--limit", type=click.IntRange(min=0), default=20, show_default=True, help="0: all.")
+@user_options
 @output_option
 @mesh_options
 def runs(
@@ -71,6 +81,7 @@ def runs(
             file=file,
             workflow=workflow.rpartition("/")[2].removesuffix(".py") if workflow.endswith(".py") else workflow or None,
             states=states,
+            user=selected_user(),
             since=_wall_time("--since", since, config.settings.cli.time_format) or 0.0,
             before=_wall_time("--before", before, config.settings.cli.time_format),
         )

@@ -6,17 +6,32 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshflow.cli.arguments import TIME, environment_option, keep_going_option, placement_options, workflow_arguments
-from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.base import (
+    SETTINGS,
+    Command,
+    hint,
+    is_terminal,
+    load_config,
+    mesh_options,
+    open_client,
+    output_option,
+    selected_user,
+    user_options,
+    yes_option,
+)
 from meshflow.cli.listings import show_reason
-from meshflow.cli.output import print_json, table
+from meshflow.cli.other_users import is_other_user
+from meshflow.cli.output import one_line, print_json, table
 from meshflow.cli.submission import load_submission
 from meshflow.client.documents import (
     listing,
     plan_document,
 )
+from meshflow.ids import matches_user
 from meshflow.protocol.records import Missed
 
 if TYPE_CHECKING:
+    from meshflow.client.client import Client
     from meshflow.client.schedules import Plan
 
 
@@ -164,12 +179,13 @@ def watch(
 
 
 @schedule.command("list", cls=Command)
+@user_options
 @output_option
 @mesh_options
 def list_(output: str) -> None:
     """List all schedules, with their next time and their last run."""
     with open_client() as client:
-        plans = client.schedules.all()
+        plans = [plan for plan in client.schedules.all() if matches_user(plan.user, selected_user())]
     if output == "json":
         print_json(listing("schedules", map(plan_document, plans)))
         return
@@ -181,12 +197,13 @@ def list_(output: str) -> None:
             _next(plan),
             "" if plan.last is None else plan.last.run,
             "" if plan.last is None else plan.last.state.value,
+            plan.user,
         ]
         for plan in plans
     ]
     if rows:
         when = "CRON OR FILES" if any(plan.files for plan in plans) else "CRON"
-        table(["SCHEDULE", "WORKFLOW", when, "NEXT", "LAST RUN", "STATE"], rows)
+        table(["SCHEDULE", "WORKFLOW", when, "NEXT", "LAST RUN", "STATE", "USER"], rows)
         for plan in plans:
             if plan.reason.code in ("limit_reached", "watch_problem", "no_node_for_queue"):
                 show_reason(plan.reason, time.time())
@@ -196,29 +213,43 @@ def list_(output: str) -> None:
 
 @schedule.command("remove", cls=Command)
 @click.argument("reference", metavar="SCHEDULE")
+@user_options
+@yes_option
 @mesh_options
-def remove(reference: str) -> None:
+def remove(reference: str, yes: bool) -> None:
     """Remove a schedule: its id, the beginning of the id, or its workflow. Runs that have started continue."""
     with open_client() as client:
-        click.echo(client.schedules.remove(reference))
+        click.echo(client.schedules.remove(_confirmed_id(client, reference, "Remove", yes=yes)))
 
 
 @schedule.command("pause", cls=Command)
 @click.argument("reference", metavar="SCHEDULE")
+@user_options
+@yes_option
 @mesh_options
-def pause(reference: str) -> None:
+def pause(reference: str, yes: bool) -> None:
     """Pause a schedule: it starts no runs until you resume it."""
     with open_client() as client:
-        click.echo(client.schedules.pause(reference))
+        click.echo(client.schedules.pause(_confirmed_id(client, reference, "Pause", yes=yes)))
 
 
 @schedule.command("resume", cls=Command)
 @click.argument("reference", metavar="SCHEDULE")
+@user_options
+@yes_option
 @mesh_options
-def resume(reference: str) -> None:
+def resume(reference: str, yes: bool) -> None:
     """Resume a paused schedule, from its next time on."""
     with open_client() as client:
-        click.echo(client.schedules.resume(reference))
+        click.echo(client.schedules.resume(_confirmed_id(client, reference, "Resume", yes=yes)))
+
+
+def _confirmed_id(client: "Client", reference: str, verb: str, *, yes: bool) -> str:
+    found = client.schedules._find(reference, selected_user())
+    if not yes and is_terminal() and is_other_user(found.value.user):
+        hint(one_line(f"the schedule {found.id[:8]} ({found.name}) belongs to {found.value.user}"))
+        click.confirm(f"{verb} anyway?", abort=True, err=True)
+    return found.id
 
 
 def _next(plan: "Plan") -> str:

@@ -10,6 +10,7 @@ from meshflow.cli.base import (
     mesh_options,
     named_runs,
     output_option,
+    user_options,
 )
 from meshflow.cli.completion import runs
 from meshflow.cli.output import print_json
@@ -22,6 +23,7 @@ from meshflow.views.references import Ambiguous
 @click.argument("name")
 @click.argument("value")
 @click.option("--force", is_flag=True, help="Send the value although NAME looks misspelt.")
+@user_options
 @output_option
 @mesh_options
 def send(reference: str, name: str, value: str, force: bool, output: str) -> None:

@@ -9,9 +9,28 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, open_reader, output_option
+from meshflow.cli.base import (
+    command,
+    echo,
+    load_config,
+    mesh_options,
+    named_run,
+    open_client,
+    open_reader,
+    output_option,
+    selected_user,
+    user_options,
+)
 from meshflow.cli.completion import runs
-from meshflow.cli.listings import node_table, pool_table, problem_lines, replica_table, run_table, show_reason
+from meshflow.cli.listings import (
+    node_table,
+    pool_table,
+    problem_lines,
+    replica_table,
+    run_table,
+    show_reason,
+    show_users,
+)
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
 from meshflow.client.documents import (
     calls_document,
@@ -28,6 +47,7 @@ from meshflow.client.documents import (
 from meshflow.core.reasons import of_store
 from meshflow.core.run import notes
 from meshflow.errors import StoreUnavailable
+from meshflow.ids import matches_user
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
@@ -56,6 +76,7 @@ _STATE_PRIORITY = (State.FAILED, State.ABORTED, State.LOST, State.RUNNING, State
 @click.argument("run", required=False, shell_complete=runs)
 @click.option("-l", "--limit", type=click.IntRange(min=1), default=10, show_default=True, help="Ended runs to show.")
 @click.option("-a", "--all", "shows_all", is_flag=True, help="Show every task of a large RUN, as pipes get them.")
+@user_options
 @output_option
 @mesh_options
 def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
@@ -69,7 +90,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
             _show_mesh(client, limit, output, config.settings.cli.time_format)
             return
         try:
-            show_run(client.run(run), output, config.settings.cli.time_format, client.nodes, shows_all=shows_all)
+            show_run(named_run(client, run), output, config.settings.cli.time_format, client.nodes, shows_all=shows_all)
         except (StoreUnavailable, NoMesh) as problem:
             reason = of_store(f"run {run!r}", store_error_of(client.nodes(), problem))
             raise type(problem)(str(reason)) from problem  # The type decides the exit code.
@@ -79,6 +100,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
     from meshflow.client.pools import pools_of
     from meshflow.views.nodes import find_problems, replication_in, waiting_by_queue
 
+    user = selected_user()
     reports = client.nodes()
     open_jobs, open_runs, ended = [], [], []
     store_error = store_error_of(reports)  # If there is one, a request to the store would take long.
@@ -87,12 +109,13 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
             now = time.time()
             open_jobs = [record for record in client.open_jobs() if record.start_at is None or record.start_at <= now]
             open_runs = client.runs(is_open=True)
-            ended = client.runs(is_open=False, limit=limit)
+            ended = client.runs(is_open=False, limit=limit, user=user)
     except (StoreUnavailable, NoMesh) as problem:
         store_error = store_error_of(reports, problem)
     pools, of_pools = ([], []) if store_error else pools_of(client.mesh, reports)
     problems = [*find_problems(reports, open_jobs, store_error), *of_pools]
-    records, calls, node_name = open_runs + ended, call_counts(reports), client.mesh.node_name
+    listed = [record for record in open_runs if matches_user(record.user, user)]
+    records, calls, node_name = listed + ended, call_counts(reports), client.mesh.node_name
     summaries, replication = Summaries(client).of_records(records, reports), replication_in(reports)
     if output == "json":
         print_json(
@@ -201,6 +224,7 @@ def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str)
         echo(", ".join(filter(None, parts)))
     elif view.start_at is not None and view.state is State.QUEUED:
         echo(f"starts {local_time(view.start_at, time_format)}")
+    show_users(view)
     if view.retry_of is not None:
         echo(f"a retry of {view.retry_of}; tasks reused: {view.reused} of {view.task_count}")
     if view.arguments:
@@ -240,6 +264,8 @@ def _rows(
         task = dag.summarize(own) if own.instances else own
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
         reason = (waits and waits.get((dag.name, task.name))) or without_repeated_error(task.outcome)
+        if not reason and task.wait and task.wait.value and task.wait.value.user:
+            reason = f"{'reused; ' if task.is_reused else ''}sent by {task.wait.value.user}"
         reason = reason or ("reused" if task.is_reused else "")
         reason = f"caught: {task.outcome.summary}" if task.is_caught else reason
         state = task.state._value_  # `value` is a property, which large runs would feel.

@@ -1,15 +1,28 @@
 """`meshflow stop` and `meshflow cancel`: end runs early, or drain nodes."""
 
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, mesh_options, named_runs, open_controller, output_option
+from meshflow.cli.base import (
+    command,
+    echo,
+    is_terminal,
+    mesh_options,
+    named_runs,
+    open_controller,
+    output_option,
+    selected_user,
+    user_options,
+    yes_option,
+)
 from meshflow.cli.completion import runs, runs_and_nodes
+from meshflow.cli.other_users import confirm_drain, confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing
 from meshflow.protocol.member import Member, upgrade_steps
-from meshflow.protocol.records import Stop
+from meshflow.protocol.records import RunRecord, Stop
 from meshflow.views.references import NotFound, find_node
 
 if TYPE_CHECKING:
@@ -19,42 +32,59 @@ if TYPE_CHECKING:
 @command("stop")
 @click.argument("references", nargs=-1, required=True, metavar="REF...", shell_complete=runs_and_nodes)
 @click.option("--reason", default="", help="Why; shown with the run.")
+@user_options
+@yes_option
 @output_option
 @mesh_options
-def stop(references: tuple[str, ...], reason: str, output: str) -> None:
+def stop(references: tuple[str, ...], reason: str, yes: bool, output: str) -> None:
     """Stop runs: no new tasks start, and running tasks finish. Or drain nodes.
 
     REF is a run (an id, the beginning of one, @last, or the name of a workflow: all its open runs), or a node (name or
     id). A node finishes or returns its tasks, and leaves the mesh.
     """
     with open_controller() as client:
-        _show([each for reference in references for each in _stop(client, reference, reason)], output)
+        _show(_end_all(client, references, Stop.STOP, reason, yes=yes), output)
 
 
 @command("cancel")
 @click.argument("references", nargs=-1, required=True, metavar="RUN...", shell_complete=runs)
 @click.option("--reason", default="", help="Why; shown with the run.")
+@user_options
+@yes_option
 @output_option
 @mesh_options
-def cancel(references: tuple[str, ...], reason: str, output: str) -> None:
+def cancel(references: tuple[str, ...], reason: str, yes: bool, output: str) -> None:
     """End runs at once: running tasks are killed.
 
     RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
     """
     with open_controller() as client:
-        _show([each for reference in references for each in _end_runs(client, reference, Stop.CANCEL, reason)], output)
+        _show(_end_all(client, references, Stop.CANCEL, reason, yes=yes), output)
 
 
-def _stop(client: "Client", reference: str, reason: str) -> list[Document]:
+def _end_all(client: "Client", references: Sequence[str], stop: Stop, reason: str, *, yes: bool) -> list[Document]:
+    find = _runs_or_node if stop is Stop.STOP and selected_user() is None else named_runs
+    targets: Iterable[RunRecord | Member] = (each for reference in references for each in find(client, reference))
+    if not yes and is_terminal():
+        targets = [*targets]  # Nothing ends before the answer, and no run that is submitted meanwhile.
+        open_runs = [each for each in targets if isinstance(each, RunRecord) and not each.state.is_final]
+        confirm_runs(f"{stop.value.capitalize()} anyway?", open_runs, yes=yes)
+        confirm_drain(client, {each.id for each in targets if isinstance(each, Member)}, yes=yes)
+    return [
+        _drain(client, each) if isinstance(each, Member) else _end_run(client, each, stop, reason) for each in targets
+    ]
+
+
+def _runs_or_node(client: "Client", reference: str) -> Sequence[RunRecord | Member]:
     members = client.mesh.living()
     is_node = any(member.name == reference for member in members)
     if is_node and (upgrade_steps(members) or not client.runs(workflow=reference, limit=1)):
-        return [_drain(client, find_node(reference, members))]
+        return [find_node(reference, members)]
     try:
-        return _end_runs(client, reference, Stop.STOP, reason)
+        return named_runs(client, reference)
     except NotFound as no_run:
         try:
-            return [_drain(client, find_node(reference, members))]
+            return [find_node(reference, members)]
         except NotFound as no_node:
             hint = no_node.hint if "did you mean" in no_node.hint else no_run.hint
             raise NotFound(f"{no_run}; and no node has this name", hint) from None
@@ -64,13 +94,10 @@ def _drain(client: "Client", member: Member) -> Document:
     return document("ending", member.id, target="node", name=member.name, accepted=client.mesh.drain(member))
 
 
-def _end_runs(client: "Client", reference: str, stop: Stop, reason: str) -> list[Document]:
-    ended = []
-    for record in named_runs(client, reference):
-        handle = client.handle(record)
-        accepted = handle.stop(reason) if stop is Stop.STOP else handle.cancel(reason)
-        ended.append(document("ending", record.run, target="run", name=record.name, accepted=accepted))
-    return ended
+def _end_run(client: "Client", record: RunRecord, stop: Stop, reason: str) -> Document:
+    handle = client.handle(record)
+    accepted = handle.stop(reason) if stop is Stop.STOP else handle.cancel(reason)
+    return document("ending", record.run, target="run", name=record.name, accepted=accepted)
 
 
 def _show(ended: list[Document], output: str) -> None:

@@ -6,7 +6,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.base import SETTINGS, command, echo, hint, load_config, mesh_options
+from meshflow.cli.base import (
+    SETTINGS,
+    command,
+    echo,
+    hint,
+    load_config,
+    mesh_options,
+    yes_option,
+)
 from meshflow.cli.node_options import node_options, typed_options
 from meshflow.cli.pools import PoolCommand, pool_options, pool_request, start_pool, stop_pools
 from meshflow.errors import MeshflowError, UsageError
@@ -171,14 +179,16 @@ def _restart(config: "Config", request: "Request", *, is_dry: bool) -> None:
 @click.option("--all", "is_all", is_flag=True, help="Stop the whole mesh, also on a host that was added to it.")
 @click.option("--forget", "forgets", is_flag=True, help="Also give up hosts that cannot be reached.")
 @click.option("--mesh", metavar="NAME", help="Name of the mesh.")
+@yes_option
 @mesh_options
-def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mesh: str | None) -> None:
+def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mesh: str | None, yes: bool) -> None:
     """Drain the nodes that `up` has started, and remove their keys, options, logs and environments. Stores stay.
 
     A POOL is removed, and its pending jobs are cancelled. Without a name: all pools and hosts, where the mesh was
     begun; a host that was added to it only leaves. Running tasks finish first. After Ctrl-C the nodes go on draining;
     repeat the command to remove the rest.
     """
+    from meshflow.cli.other_users import confirm_shutdown
     from meshflow.config.host_lists import hosts_of
     from meshflow.machines.teardown import NOT_STARTED, Teardown, is_added_host, local_pools
 
@@ -187,6 +197,7 @@ def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mes
     config = _load_config(mesh)
     teardown = Teardown(config, hint, at_once=at_once, forgets=forgets)
     is_leaving = not names and not is_all and is_added_host(config.settings.mesh.name)
+    confirm_shutdown(config, yes=yes)
     pools = local_pools(config.settings.mesh.name) if is_leaving else names
     results = stop_pools(config, pools, at_once=at_once) if pools or not is_leaving else {}
     if not names and not at_once and any(isinstance(each, MeshflowError) for each in results.values()):

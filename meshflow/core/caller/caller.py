@@ -504,7 +504,8 @@ class Caller:
         for to, offer in self._dispatcher.offers(now):
             if to in self._seen or any(offer.queues.values()):  # after a goodbye, a node need not hear that none wait
                 self._seen.setdefault(to, 0)
-                effects.append(Send(to, Offer(offer.queues, is_caller=True)))
+                users = {self._settings.account: 0} if self._settings.account else {}
+                effects.append(Send(to, Offer(offer.queues, is_caller=True, users=users)))
         if self._dispatcher.with_needs.is_active:
             for to, wants in self._dispatcher.with_needs.wants(now):
                 self._seen.setdefault(to, 0)

@@ -26,3 +26,5 @@ class CallerSettings(Struct):
     """The limit of the transport."""
     report_s: float | None = None
     """Seconds between two reports of the open calls to a node, which shows them to people. None: there are none."""
+    account: str = ""
+    """The user whose share of the slots the calls take; empty: unknown."""

@@ -15,8 +15,8 @@ Invariants:
 5. With a long job that takes the last slot of a node, the rest of its credit is *forfeited*. It was granted because
    earlier tasks were short, and further jobs would be stuck there while the slots of others go to less urgent ones.
    So is the credit of a full node when a long job is next, which would get its slot before a more urgent successor.
-6. Jobs with equal constraints wait in one *line*. Of the lines that a node matches, the one with the highest priority
-   goes first, and then the one whose workflow uses the fewest slots.
+6. Jobs with equal constraints wait in one *line*. Of the lines that a node matches, the one whose user has the fewest
+   slots goes first, then the one with the highest priority, and then the one whose workflow uses the fewest slots.
 
 Source: credit-based flow control (zguide, chapter 7); a few probes per job, and late binding (Sparrow, SOSP 2013), by
 nodes that ask for work when they are free.
@@ -126,6 +126,8 @@ class Allotment(Struct):
     """The credit that is given up (invariant 5); None: the node keeps it."""
     priority: int = 0
     """The highest priority in the backlog."""
+    users: dict[str, int] = field(default_factory=dict)
+    """As in `Offer`."""
 
 
 class Running(Protocol):
@@ -315,7 +317,8 @@ class Dispatcher:
         if constraints.needs:
             jobs = self.with_needs.line_for(run, tasks, constraints, priority)
         else:
-            jobs = self._line_for(constraints, len(tasks), priority // self._ranks).jobs
+            user = self.shares.users[run].key[0] if run in self.shares.users else ""
+            jobs = self._line_for(constraints, len(tasks), user, priority // self._ranks).jobs
         jobs.push_tasks(run, tasks, priority, home, home_bytes * self.has_hosts, is_first=is_first, ranks=ranks)
         if self.has_hosts:
             self._moved[jobs, run] = None
@@ -333,13 +336,15 @@ class Dispatcher:
         found = [each for jobs, run in moved for each in jobs.upcoming(run, self.slots)]
         return [(node, job) for node, job in found if node in self.members]
 
-    def _line_for(self, constraints: Constraints, new_count: int, priority: int) -> _Line:
+    def _line_for(self, constraints: Constraints, new_count: int, user: str, priority: int) -> _Line:
         line = self._lines.get(constraints) or self._emptied.pop(constraints, None)
         if line is None:
             jobs = JobQueue(self.shares, constraints.queue_option)
             line = _Line(self.settings.spread_s, jobs, self.match(constraints).nodes)
-        elif line.notified_at and len(line.jobs) and priority > line.jobs.priority // self._ranks:
-            line.notified_at = dict.fromkeys(line.notified_at, -math.inf)  # The earlier offers are outdated.
+        elif line.notified_at and len(line.jobs):
+            announced = line.jobs.user_priorities.get(user)
+            if announced is None or priority > announced // self._ranks:
+                line.notified_at = dict.fromkeys(line.notified_at, -math.inf)  # The earlier offers are outdated.
         self._lines[constraints] = line
         line.new_count += new_count
         return line
@@ -446,8 +451,10 @@ class Dispatcher:
                 self._close(constraints)
         allotments = []
         for to, given in made.jobs.items():
-            shares, priority = self._announce_backlog(to, now)
-            allotments.append(Allotment(to, tuple(given), sum(shares.values()), "", made.forfeited.get(to), priority))
+            shares, priority, users = self._announce_backlog(to, now)
+            allotments.append(
+                Allotment(to, tuple(given), sum(shares.values()), "", made.forfeited.get(to), priority, users)
+            )
         if self.with_needs.is_active:
             allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now)]
         return allotments
@@ -512,17 +519,19 @@ class Dispatcher:
         state.sent, state.sent_at, state.is_exact = state.granted, made.now, True
         self._note_credit(taker, state)
 
-    def _announce_backlog(self, peer: NodeId, now: float) -> tuple[dict[str, int], int]:
-        """For a message to the peer: its share of the waiting jobs by queue, and their highest priority. The peer then
-        needs no further offer."""
+    def _announce_backlog(self, peer: NodeId, now: float) -> tuple[dict[str, int], int, dict[str, int]]:
+        """For a message to the peer: its share of the waiting jobs by queue, their highest priority, and that of each
+        user. The peer then needs no further offer."""
         shares: dict[str, int] = {}
-        priorities = []
+        users: dict[str, int] = {}
         for constraints, line in self._lines.items():
             if peer in line.nodes:
                 line.notified_at[peer] = now
                 shares[constraints.queue] = shares.get(constraints.queue, 0) + line.share
-                priorities.append(line.jobs.priority // self._ranks)
-        return shares, max(priorities, default=0)
+                for user, ranked in line.jobs.user_priorities.items():
+                    priority = ranked // self._ranks
+                    users[user] = max(priority, users.get(user, priority))
+        return shares, max(users.values(), default=0), users if any(users) else {}
 
     def offers(self, now: float) -> list[tuple[NodeId, Offer]]:
         """The offers that nodes must get now. Must be called after `assign`."""
@@ -538,8 +547,8 @@ class Dispatcher:
         self._emptied = {}
         offers = []
         for peer, emptied in due.items():
-            shares, priority = self._announce_backlog(peer, now)
-            offers.append((peer, Offer(emptied | shares, priority=priority)))
+            shares, priority, users = self._announce_backlog(peer, now)
+            offers.append((peer, Offer(emptied | shares, priority=priority, users=users)))
         return offers
 
     def _next_to_notify(self, name: str, line: _Line, now: float) -> list[NodeId]:

@@ -1,8 +1,8 @@
-"""A line of jobs that wait for a slot: higher priorities first. Within a priority, workflows share the slots, and then
-their runs (`fair_share.py`). `run_queue.py` has the order of the jobs of a run.
+"""A line of jobs that wait for a slot: users share the slots. A user's higher priorities go first. Within a priority,
+workflows share the slots, and then their runs (`fair_share.py`). `run_queue.py` has the order of the jobs of a run.
 
-The jobs form a tree: priority, workflow, workflow run, dag run. At each level, the next job comes from the branch that
-uses the fewest slots. Among equals, a branch keeps its turn for `_TURN_S`, because another run needs another task
+The jobs form a tree: user, priority, workflow, workflow run, dag run. The next job comes from the account that uses
+the fewest slots. Among equals, a branch keeps its turn for `_TURN_S`, because another run needs another task
 process. The dag runs of a workflow run only take turns.
 
 A slot waits for the home of a job only if no jobs of other runs or priorities wait here.
@@ -25,6 +25,9 @@ _WINDOW = 32
 
 _TURN_S = 0.1
 
+_NO_USER = Account(("",))
+"""Stands for the user of jobs without accounts, such as the calls of a client."""
+
 
 class Waiting(NamedTuple):
     """A task of a dag run that waits to be sent to a node."""
@@ -44,12 +47,14 @@ def _first(items: Iterable[T], count: int) -> list[T]:
 
 
 class _Branch(Struct, frozen=False):
-    """The jobs of one priority, or of one account within it. The first child or line has the turn."""
+    """The jobs of one account, or of one priority of a user. The first child or line has the turn."""
 
     children: OrderedDict[Account, "_Branch"] = field(default_factory=OrderedDict)
     lines: OrderedDict[RunId, RunQueue] = field(default_factory=OrderedDict)
     """Only a branch without children has some."""
     turn_ends_at: float = math.inf
+    priorities: dict[int, "_Branch"] = field(default_factory=dict)
+    """The branch of a user has these in place of children."""
 
 
 class JobQueue:
@@ -59,8 +64,8 @@ class JobQueue:
         self._shares, self._name = shares, name
         self._lines: dict[RunId, dict[int, RunQueue]] = {}
         """By dag run and priority. No line is empty."""
-        self._roots: dict[int, _Branch] = {}
-        """By priority."""
+        self._root = _Branch()
+        self._users = self._root.children
         self._count = 0
         self.waits_until = math.inf
         """When the node that `pop_for` has left without a job gets one."""
@@ -74,15 +79,21 @@ class JobQueue:
     @property
     def priority(self) -> int:
         """That of the next job. The queue must not be empty."""
-        return max(self._roots)
+        return max(self._users[self._next_user() if len(self._users) > 1 else next(iter(self._users))].priorities)
+
+    @property
+    def user_priorities(self) -> dict[str, int]:
+        """The highest priority of each user with jobs."""
+        return {user.key[0]: max(branch.priorities) for user, branch in self._users.items()}
 
     @property
     def precedence(self) -> list[int]:
         """Of several queues that a node serves, the one with the smallest value goes first. The queue must not be
         empty."""
         line = self.next_line()
-        found = [-line.priority]
-        for account in self._shares.paths.get(line.run, ()):
+        user, *accounts = self._shares.paths.get(line.run, [_NO_USER])
+        found = [self._shares.total_load(user), user.last_turn, -line.priority]
+        for account in accounts:
             found += self._shares.load(account, self._name), account.last_turn
         return found
 
@@ -98,13 +109,20 @@ class JobQueue:
 
     def next_line(self) -> RunQueue:
         """The jobs of the dag run whose turn it is. The queue must not be empty."""
-        branch = self._roots[max(self._roots)]
+        priorities = self._users[self._next_user() if len(self._users) > 1 else next(iter(self._users))].priorities
+        branch = priorities[max(priorities)]
         while children := branch.children:
             account = next(iter(children))
             if len(children) > 1 and self._shares.load(account, self._name):
                 account = min(_first(children, _WINDOW), key=lambda each: self._shares.load(each, self._name))
             branch = children[account]
         return next(iter(branch.lines.values()))
+
+    def _next_user(self) -> Account:
+        def load(user: Account) -> float:
+            return self._shares.load_in_mesh(user, self._name, max(self._users[user].priorities))
+
+        return min(_first(self._users, _WINDOW), key=load)
 
     def short_count(self, most: int, is_long: Callable[[int], bool]) -> int:
         """How many of the next jobs, up to `most`, are sure to be tasks of `next_run` that are not long."""
@@ -141,8 +159,9 @@ class JobQueue:
         line = self._lines.setdefault(run, {}).get(priority)
         if line is None:
             line = self._lines[run][priority] = RunQueue(run, priority)
-            branch = self._roots.setdefault(priority, _Branch())
-            for account in self._shares.paths.get(run, ()):
+            user, *accounts = self._shares.paths.get(run, [_NO_USER])
+            branch = self._users.setdefault(user, _Branch()).priorities.setdefault(priority, _Branch())
+            for account in accounts:
                 branch = branch.children.setdefault(account, _Branch())
             branch.lines[run] = line
         before, line.ranks = len(line), ranks
@@ -165,8 +184,9 @@ class JobQueue:
         del self._lines[run][priority]
         if not self._lines[run]:
             del self._lines[run]
-        branches = [self._roots[priority]]
-        accounts = self._shares.paths.get(run, [])
+        user, *accounts = self._shares.paths.get(run, [_NO_USER])
+        priorities = self._users[user].priorities
+        branches = [priorities[priority]]
         for account in accounts:
             branches.append(branches[-1].children[account])
         del branches[-1].lines[run]
@@ -175,7 +195,9 @@ class JobQueue:
             if branches:
                 del branches[-1].children[accounts[len(branches) - 1]]
             else:
-                del self._roots[priority]
+                del priorities[priority]
+        if not priorities:
+            del self._users[user]
 
     def tasks_of(self, run: RunId) -> list[int]:
         """The waiting tasks of a run, in their order for each priority."""
@@ -224,7 +246,7 @@ class JobQueue:
     def _use_turn(self, line: RunQueue, now: float) -> int:
         """Returns into how many parts the free slots are divided, of which the line gets one. 0: the turn of a branch
         above the line is over, and that branch has moved behind its rivals."""
-        parent, part_count = self._roots[line.priority], 1
+        parent, part_count = self._root, 1
         for account in self._shares.paths.get(line.run, ()):
             branch = parent.children[account]
             if now >= branch.turn_ends_at:
@@ -234,5 +256,5 @@ class JobQueue:
                     branch.lines.move_to_end(line.run)
                 return 0
             branch.turn_ends_at = min(branch.turn_ends_at, now + _TURN_S)
-            parent, part_count = branch, part_count * len(parent.children)
+            parent, part_count = branch.priorities.get(line.priority, branch), part_count * len(parent.children)
         return part_count

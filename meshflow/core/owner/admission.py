@@ -105,6 +105,7 @@ def dag_record(workflow: RunRecord, fold: WorkflowRun, name: str, wall_at: float
         data=fold.dags[name].data,
         trace=workflow.trace,
         keep_going=workflow.keep_going,
+        user=workflow.user,
     )
 
 

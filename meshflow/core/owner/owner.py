@@ -35,7 +35,7 @@ from meshflow.core.run.packs import size_for
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.core.upkeep.node_list import add_member_names
 from meshflow.core.wall_clock import WallClock
-from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
+from meshflow.ids import NodeId, RunId, account_of, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import (
     DagCreation,
     DagLookup,
@@ -531,7 +531,7 @@ class Owner:
         dag = DagOwner(
             record, definition, fold, log, self.dispatcher, self._settings, self.names, load.earlier, self.blames
         )
-        self.dispatcher.shares.add(load.run, record.workflow)
+        self.dispatcher.shares.add(load.run, record.workflow, account_of(record.user))
         if dag.parent in self.paused:
             dag.pause(True)
         relay = Relay(dag, self._asks, self._settings.resend_s)
@@ -742,11 +742,11 @@ def _messages(
             needed = {digest: own[digest] for digest in dispatcher.codes_to_send(to, unknown)}
             more_bytes += sum(map(len, needed.values()))
         if batch and size_bytes + more_bytes > _MAX_MESSAGE_BYTES:
-            messages.append(Send(to, Work(tuple(batch), codes, backlog, priority)))
+            messages.append(Send(to, Work(tuple(batch), codes, backlog, priority, allotment.users)))
             batch, codes, size_bytes = [], {}, 0
         batch.append(job)
         codes |= needed
         size_bytes += more_bytes
     if batch:
-        messages.append(Send(to, Work(tuple(batch), codes, backlog, priority)))
+        messages.append(Send(to, Work(tuple(batch), codes, backlog, priority, allotment.users)))
     return messages

@@ -128,7 +128,8 @@ class ValueWaits:
     def _end(self, task: int, batch: Batch | None) -> Noted:
         seq, value = (-1, None) if batch is None else (batch.seq, batch.sent_value)
         wait = replace(self._fold.value_waits[task], is_over=True, value=value, seq=seq)
-        return Noted("its timeout has passed" if value is None else "its value has arrived", task, wait=wait)
+        sender = f" from {value.user}" if value and value.user else ""
+        return Noted("its timeout has passed" if value is None else f"its value has arrived{sender}", task, wait=wait)
 
     def _timeout_at(self) -> float:
         return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf

@@ -191,11 +191,12 @@ class Retry:
         inspector: Inspector | None = None,
         forced: Collection[str] = (),
         part_of: RunId | None = None,
+        user: str = "",
     ) -> None:
         """`revision` is the current version of the workflow; None: the run continues with the submitted version.
         Without an `inspector`, changes of files are ignored. The tasks and instances in `forced` run again in any
-        case. `part_of` is the run of flows to which the new run belongs."""
-        self._part_of = part_of
+        case. `part_of` is the run of flows to which the new run belongs, and `user` is who retries."""
+        self._part_of, self._user = part_of, user
         self._inspector, self._forced = inspector, forced
         self._ledger = Ledger()
         self._is_observed = True
@@ -776,6 +777,7 @@ class Retry:
             source=source.source,
             trace="" if self._revision is None else source.trace,
             keep_going=self._old.keep_going,
+            user=self._user,
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record

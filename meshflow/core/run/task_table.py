@@ -338,7 +338,7 @@ class TaskTable(Struct, frozen=False, kw_only=True):
             case StopAsked():
                 self.is_troubled = True
             case Noted(task=int(task), wait=ValueWait() as wait):
-                self.tasks[task].wait = replace(wait, value=None)
+                self.tasks[task].wait = replace(wait, value=wait.value and replace(wait.value, text=""))
             case Noted():
                 self.has_unobserved_node |= tells_of_unobserved_node(entry)
                 if (note := read_note(entry)) is not None:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from meshflow.core.upkeep.code import Steps, find_unused
 from meshflow.core.upkeep.result_generations import outdated
-from meshflow.ids import RunId
+from meshflow.ids import RunId, matches_user
 from meshflow.protocol import catalog
 from meshflow.protocol.catalog import GENERATIONS, SNAPSHOTS
 from meshflow.protocol.records import RunRecord, State
@@ -46,6 +46,8 @@ class Rule(Struct):
     """Empty: all final states."""
     output_only: bool = False
     """Whether only the output of tasks is removed."""
+    user: str | None = None
+    """An account, or `account@host`; None: of all users."""
 
 
 class Cleaner:
@@ -129,6 +131,8 @@ class Cleaner:
 def _is_removable(rule: Rule, record: RunRecord, seen: Counter[str]) -> bool:
     """`seen` counts the runs of each workflow, from the newest one."""
     if not record.state.is_final or (rule.states and record.state not in rule.states):
+        return False
+    if not matches_user(record.user, rule.user):
         return False
     seen[record.workflow] += 1
     if rule.keep is not None and seen[record.workflow] <= rule.keep:

@@ -14,15 +14,17 @@ Invariants:
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
 4. Of the owners that need credit, only those with the highest priority get some. Clients always take their turns,
-   because tasks of any priority may wait for their calls.
+   because tasks of any priority may wait for their calls. If the jobs of several users wait, the users share the credit
+   first, and this rule chooses an owner for each user (`user_turns.py`).
 
 Source: TCP's window, and when it is worth sending (RFC 1122, 4.2.3.3); the share of each node is that of guided
 self-scheduling (Polychronopoulos & Kuck 1987).
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 
+from meshflow.core.worker.user_turns import UserTurns
 from meshflow.ids import NodeId
 from meshflow.protocol.structs import Struct
 
@@ -38,6 +40,8 @@ class _Owner(Struct, frozen=False):
     becomes 0 when the owner gets some."""
     priority: int | None = None
     """The highest priority of these jobs; None: the owner is a client."""
+    users: Mapping[str, int] | None = None
+    """As in `Offer`."""
     passed_count: int = 0
     """How often others have got credit since it began to need some."""
     turn: int = 0
@@ -53,9 +57,11 @@ class _Owner(Struct, frozen=False):
 
 class Credit:
     """The credit of each owner. `linger_s`: unused credit stays with an owner for at least this time before another one
-    gets it."""
+    gets it. `job_counts` returns the number of jobs that this node has of each owner."""
 
-    def __init__(self, linger_s: float) -> None:
+    def __init__(self, linger_s: float, job_counts: Callable[[], Mapping[NodeId, int]] = dict) -> None:
+        self.user_turns = UserTurns()
+        self._job_counts = job_counts
         self._linger_s = linger_s
         self._owners: dict[NodeId, _Owner] = {}
         self._demanding: dict[NodeId, _Owner] = {}
@@ -63,7 +69,7 @@ class Credit:
         """The owners with unused credit."""
         self._unsent: dict[NodeId, _Owner] = {}
         """The owners to which their totals must be sent."""
-        self._busy: dict[NodeId, None] = {}
+        self._busy = self.user_turns.waiting
         """Owners with more waiting jobs than the nodes with room have accepted, according to the latest news."""
         self._ahead = 0
         """The part of the unused credit that was granted beyond the free slots, at most."""
@@ -71,12 +77,14 @@ class Credit:
         self._last: NodeId | None = None
         self._withdraw_at = math.inf
 
-    def offered(self, owner: NodeId, share: int, priority: int | None = 0) -> None:
+    def offered(
+        self, owner: NodeId, share: int, priority: int | None = 0, users: Mapping[str, int] | None = None
+    ) -> None:
         """The owner has `share` jobs for each node. If it already had credit for them, it has not received this, or its
         message was lost, so the totals are sent again. With 0 it has no more jobs, and its remaining credit goes to
         others at once."""
         entry = self._owners.setdefault(owner, _Owner())
-        entry.priority = priority
+        entry.priority, entry.users = priority, users
         self._note_backlog(owner, share)
         self._note_share(owner, entry, share)
         if not entry.share:
@@ -85,14 +93,16 @@ class Credit:
             self._unsent[owner] = entry
             entry.granted_at = math.inf
 
-    def arrived(self, owner: NodeId, count: int, share: int, priority: int | None = None) -> None:
+    def arrived(
+        self, owner: NodeId, count: int, share: int, priority: int | None = None, users: Mapping[str, int] | None = None
+    ) -> None:
         """This number of jobs has arrived from the owner. `share` is as in `offered`; 0: no more jobs wait there.
-        `priority` is that of the waiting jobs; None: it has not changed."""
+        `priority` and `users` are those of the waiting jobs; without a priority, neither has changed."""
         entry = self._owners.get(owner)
         if entry is not None:
             entry.received += count
             if priority is not None and entry.priority is not None:
-                entry.priority = priority
+                entry.priority, entry.users = priority, users
             self._note_backlog(owner, share)
             self._note_share(owner, entry, share)
             self._last = owner
@@ -126,10 +136,10 @@ class Credit:
         return len(self._busy) > (owner in self._busy)
 
     def _note_backlog(self, owner: NodeId, share: int) -> None:
-        if share > 0:
-            self._busy[owner] = None
-        else:
-            self._busy.pop(owner, None)
+        entry = self._owners[owner]
+        users = (entry.users or {"": entry.priority or 0}) if share > 0 else {}
+        if users != self._busy.get(owner, {}):
+            self.user_turns.update(owner, users)
 
     def _note_share(self, owner: NodeId, entry: _Owner, share: int) -> None:
         entry.share = max(0, share)
@@ -148,8 +158,9 @@ class Credit:
 
     def gone(self, owner: NodeId) -> None:
         """The owner is dead or has left; its credit is void."""
-        for entries in (self._owners, self._demanding, self._unused, self._unsent, self._busy):
+        for entries in (self._owners, self._demanding, self._unused, self._unsent):
             entries.pop(owner, None)
+        self.user_turns.forget(owner)
         if self._last == owner:
             self._last = None
 
@@ -196,10 +207,16 @@ class Credit:
 
     def _distribute(self, spare: int, ahead: int, now: float) -> None:
         line, count_before = [*self._demanding.items()], len(self._demanding)
-        if len(line) > 1:
-            top = max([entry.priority for _, entry in line if entry.priority is not None], default=0)
-            line = [(owner, entry) for owner, entry in line if entry.priority in (top, None)]  # invariant 4
+        users: dict[NodeId, str] = {}
+        if len(line) > 1 and (spare or ahead):
             line.sort(key=lambda item: (item[0] in self._unused, item[1].turn))
+            if self.user_turns.has_rivals:  # invariant 4
+                clients = {owner for owner, entry in line if entry.priority is None}
+                users = self.user_turns.choose([owner for owner, _ in line], clients, self._job_counts())
+                line = [(owner, self._owners[owner]) for owner in users]
+            else:
+                top = max([entry.priority for _, entry in line if entry.priority is not None], default=0)
+                line = [(owner, entry) for owner, entry in line if entry.priority in (top, None)]
         share, odd = divmod(spare, len(line))
         for index, (owner, entry) in enumerate(line):
             count = share
@@ -213,6 +230,8 @@ class Credit:
             self._ahead += more
             if count + more:
                 self._add_credit(owner, entry, count + more, now)
+                if users:
+                    self.user_turns.end_turn(users[owner], owner)
         for entry in self._demanding.values() if len(self._demanding) < count_before else ():
             entry.passed_count += 1
 

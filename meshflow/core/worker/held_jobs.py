@@ -1,6 +1,6 @@
 """The jobs that a node has, waiting or running."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 
 from meshflow.core.worker.outbox import Outbox
@@ -140,6 +140,10 @@ class HeldJobs:
                 break
             count += 1
         return count
+
+    def count_by_owner(self) -> Counter[NodeId]:
+        """The number of attempts of each owner that have a slot, or wait for one."""
+        return Counter([held.owner for held in self._held.values()])
 
     def by_owner(self, outboxes: Iterable[Outbox]) -> dict[NodeId, tuple[Attempt, ...]]:
         """For each owner, its attempts on this node whose end it has not acknowledged, or that have not ended. So the

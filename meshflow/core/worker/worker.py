@@ -104,10 +104,11 @@ class Worker:
         self.stuck: Mapping[Attempt, str] = {}
         """The attempts that make no progress, each with the cause."""
         self._stuck_since: dict[Attempt, float] = {}
-        self._credit = Credit(settings.linger_s)
+        self._held = HeldJobs()
+        self._credit = Credit(settings.linger_s, self._held.count_by_owner)
+        self.user_turns = self._credit.user_turns
         self.bookings = Bookings(settings.slots, settings.capacity)
         self._plain_until = -math.inf
-        self._held = HeldJobs()
         self._deferred: list[Effect] = []
         self._leases: dict[Attempt, NodeId] = {}
         """The leases whose clients were not told that others wait."""
@@ -170,14 +171,16 @@ class Worker:
         is_over = not self._held and self._signals.is_empty
         return not self._outboxes and (is_over or (is_last and len(self._held) == self._signals.lent_count))
 
-    def offered(self, sender: NodeId, share: int, priority: int | None = 0) -> None:
+    def offered(
+        self, sender: NodeId, share: int, priority: int | None = 0, users: Mapping[str, int] | None = None
+    ) -> None:
         """An owner offers `share` jobs for each node."""
-        self._credit.offered(sender, share, priority)
+        self._credit.offered(sender, share, priority, users)
 
     def work(self, sender: NodeId, work: Work, now: float) -> None:
         """Jobs have arrived. A job that is already here is a repeated one and changes nothing."""
         if not (work.jobs and work.jobs[0].needs):
-            self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog, work.priority)
+            self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog, work.priority, work.users)
             self.bookings.was_last, self._plain_until = False, -math.inf
         self._codes.add(work.codes)
         for job in work.jobs:

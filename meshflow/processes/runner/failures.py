@@ -14,7 +14,7 @@ from meshflow.processes.runner import grant
 from meshflow.processes.runner.calls import NotThere
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.sources import importer
-from meshflow.system.error_analysis import classify_error, program_of
+from meshflow.system.error_analysis import classify_error, permission_remark, program_of
 
 _MAX_REASON_CHARS = 16 * 1024
 """The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
@@ -31,8 +31,9 @@ def failure_outcome(exc: BaseException, running: JobOptions | None) -> Outcome:
     """The outcome of a task that has raised `exc`. `running` has its options; None: its own code has not begun."""
     cause = _find_cause(exc, running)
     prefix = "ran out of memory: " if cause is Cause.OUT_OF_MEMORY else ""
-    outcome = Outcome(cause, prefix + describe(exc), importer.failure_hint(exc), classify_error(exc))
-    return outcome.with_remark(misfit.place())
+    error = classify_error(exc)
+    outcome = Outcome(cause, prefix + describe(exc), importer.failure_hint(exc), error)
+    return outcome.with_remark(permission_remark(exc, error)).with_remark(misfit.place())
 
 
 def _find_cause(exc: BaseException, running: JobOptions | None) -> Cause:

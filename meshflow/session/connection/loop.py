@@ -42,7 +42,7 @@ from meshflow.core.caller.outcomes import CallResults
 from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.run import notes
 from meshflow.errors import PeerError, UsageError
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NodeId, RunId, account_of
 from meshflow.models import job_needs
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.connections import SWEEPS, Connections, Target
@@ -72,6 +72,7 @@ from meshflow.session.connection.task_slot import TaskSlot
 from meshflow.session.connection.uploads import PREFIX, Uploads
 from meshflow.session.connection.waiters import RunWaiters
 from meshflow.sources import notebook
+from meshflow.system.users import current_user
 from meshflow.views.output import ChunkDecoder
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class ClientLoop:
         names: Mapping[str, str] = MappingProxyType({}),
         tunnel: "Tunnel | None" = None,
     ) -> None:
-        caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out, report_s=1.0)
+        caller_settings = _caller_settings(settings.max_message_bytes, max_out)
         self._poll = select.poll()
         self._lease_socket = LeaseSocket(me, self._poll)
         self._uploads = Uploads(me)
@@ -801,3 +802,8 @@ class Wakeup:
             if self._fileno >= 0:
                 os.close(self._fileno)
                 self._fileno = -1
+
+
+def _caller_settings(max_message_bytes: int, max_out: int | None) -> CallerSettings:
+    account = account_of(current_user())
+    return CallerSettings(max_message_bytes=max_message_bytes, max_out=max_out, report_s=1.0, account=account)

@@ -607,6 +607,11 @@ def _connection_error(
         if isinstance(problem, WrongKey):
             return problem
     if not addresses:
+        from meshflow.session.connection.other_accounts import accounts_with_nodes, joining_advice
+
+        if accounts := accounts_with_nodes():
+            message = f"no mesh found: the nodes on this host belong to {', '.join(accounts)}, not to your account"
+            return NoMesh(message, f"{joining_advice(accounts[0])}. Or {hint or NoMesh.hint}")
         return NoMesh("no mesh found: no node runs on this host", hint)
     reasons = [str(problem) for problem in problems.values()]
     reasons += [

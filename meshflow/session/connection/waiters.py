@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.effects import Send
-from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord
+from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord, StopAsked
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
 from meshflow.views.follower import RunUpdate
@@ -110,7 +110,7 @@ class Waiter:
         batch = push.batch
         if batch is None or batch.run != self.run:
             return
-        if batch.seq > self._next_seq:
+        if batch.seq > self._next_seq or StopAsked in map(type, batch.entries):  # Only the record has `stopped_by`.
             self._read_at = now
         else:
             self._apply(batch, now)

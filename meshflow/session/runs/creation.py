@@ -48,6 +48,7 @@ def creation_requests(
     start_at: float | None = None,
     part_of: RunId | None = None,
     keep_going: bool = False,
+    user: str = "",
 ) -> tuple[RunRecord, list[Request]]:
     """The record of a new run, and the requests that create it, to be performed in order. `start_at`: the wall clock
     time before which the run does not start; None: it starts at once. `part_of`: the run of flows that starts it."""
@@ -66,6 +67,7 @@ def creation_requests(
         source=submission.source,
         trace=current_traceparent(),
         keep_going=keep_going,
+        user=user,
     )
     meta = {"name": spec.name, "queue": spec.queue, "start_time": instant(wall_at)}
     document: dict[str, object] = {"meta": meta, "data": submission.arguments}

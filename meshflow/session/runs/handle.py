@@ -492,7 +492,7 @@ class RunHandle:
         return self._client._debug(self, name, same_code=same_code, rerun_at_most_once=rerun_at_most_once)
 
     def _pause(self, at: float | None) -> bool:
-        accepted = self._client.ask(PauseRun(self.id, at)) is True
+        accepted = self._client.ask(PauseRun(self.id, at, self._client._user())) is True
         self._client.mesh.hint(RunOpen(self.id))
         if accepted and at is not None:
             from meshflow.session.runs.pausing import confirm_pause
@@ -508,7 +508,7 @@ class RunHandle:
         return [RunHandle(self._client, record) for record in records if record.part_of == self.id]
 
     def _end(self, stop: Stop, reason: str) -> bool:
-        accepted = self._client.ask(AskStop(self.id, stop, reason)) is True
+        accepted = self._client.ask(AskStop(self.id, stop, reason, self._client._user())) is True
         self._client.mesh.hint(RunOpen(self.id))
         # The tasks that wait for these runs also end them, except when their node has just died.
         for part in self._parts() if accepted else ():

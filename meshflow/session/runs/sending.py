@@ -16,6 +16,7 @@ from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, ReadLog
+from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.offline import OfflineMesh
 from meshflow.views.references import NotFound
@@ -64,7 +65,7 @@ def send_value(run: "RunHandle", name: str, value: object, *, force: bool = Fals
     types = {spec.wait_type for spec in expecting}
     unpacked = unpack_value(sent, types.pop() if len(types) == 1 else "")
     used = {task.wait.seq for dag in view.dags.values() for task in dag.tasks if task.wait}
-    ahead_count = len(_append(run, sent) - used)
+    ahead_count = len(_append(run, replace(sent, user=run.session._user())) - used)
     with suppress(MeshflowError):  # The owners also read the inbox without a hint.
         dags = run.session.ask(ListRuns(is_open=True, parent=run.id))
         for record in dags if isinstance(dags, tuple) else ():

@@ -9,12 +9,13 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
+from itertools import islice
 from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.ids import RunId, named_run_id, new_run_id
+from meshflow.ids import RunId, matches_user, named_run_id, new_run_id, workflow_of
 from meshflow.moved import former_names
 from meshflow.protocol.folders import BoundFolder, Ticket, folder_sources
 from meshflow.protocol.graph import Placement
@@ -27,8 +28,10 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription
+from meshflow.session.connection.task_slot import is_task_process
 from meshflow.session.runs.handle import RetryPlan, RunHandle
 from meshflow.system.platforms import IS_LINUX
+from meshflow.system.users import current_user
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
@@ -193,10 +196,7 @@ class Session:
         from meshflow.session.runs.unserved_queues import warn_of_unserved_queues
         from meshflow.sources.script import current_folder
 
-        if id is not None and not (isinstance(id, str) and id.strip()):
-            raise UsageError(
-                f"the id of a submission is {id!r}, but must be a text that is not empty, such as 'scan-42'"
-            )
+        _check_id(id)
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
@@ -211,7 +211,9 @@ class Session:
         check_placement(submission, placement, self.mesh)
         submission = prioritized(placed(restricted(submission, part), placement), priority)
         submission = remaking(submission) if remake else submission
-        record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
+        record, requests = creation_requests(
+            submission, run, now, start_at=start_at, keep_going=keep_going, user=self._user()
+        )
         if earlier := self._submitted_before(id, record, submission):
             return earlier
         save_code(self, submission)
@@ -230,6 +232,18 @@ class Session:
             warn_of_unmet_needs(submission.dags.values(), self.mesh)
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
+
+    def _user(self) -> str:
+        """The user for whom this client acts. In a task, this is the user of the task's run."""
+        return current_user(self._user_of_task)
+
+    def _user_of_task(self) -> str:
+        if not is_task_process():
+            return ""
+        from meshflow.volumes.fence import fence
+
+        record = fence.run and self.ask(LoadRun(workflow_of(fence.run)))
+        return record.user if isinstance(record, RunRecord) else ""
 
     def _completed_part(self, submission: "Submission", part: "Part") -> "Part":
         """A `Client` looks at the rows that it asks for."""
@@ -291,10 +305,22 @@ class Session:
         return RunHandle(self, record)
 
     def runs(
-        self, *, is_open: bool | None = None, workflow: str | None = None, limit: int | None = None
+        self,
+        *,
+        is_open: bool | None = None,
+        workflow: str | None = None,
+        limit: int | None = None,
+        user: str | None = None,
     ) -> list[RunRecord]:
-        """Workflow runs, newest first. `is_open`: True for open runs, False for ended ones, None for all."""
-        return self._list(ListRuns(is_open=is_open, workflows_only=True, workflow=workflow, limit=limit))
+        """Workflow runs, newest first. `is_open`: True for open runs, False for ended ones, None for all. `user` is an
+        account, or `account@host`."""
+        request = ListRuns(is_open=is_open, workflows_only=True, workflow=workflow, limit=limit)
+        if user is None:
+            return self._list(request)
+        from meshflow.session.runs.pages import run_pages
+
+        records = (each for page in run_pages(self, request) for each in page if matches_user(each.user, user))
+        return self.with_current_counts([*islice(records, limit)])
 
     def _list(self, request: ListRuns) -> list[RunRecord]:
         found = self.ask(request)
@@ -360,6 +386,11 @@ class Session:
         if not isinstance(record, RunRecord):
             raise NotFound(f"there is no run {run!r}; it may have been removed")
         return record
+
+
+def _check_id(id: object) -> None:
+    if id is not None and not (isinstance(id, str) and id.strip()):
+        raise UsageError(f"the id of a submission is {id!r}, but must be a text that is not empty, such as 'scan-42'")
 
 
 def _is_delayed(record: RunRecord) -> bool:

@@ -128,7 +128,7 @@ function when(text) {
 const lasted = (start, end) => start ? took(((end ? new Date(end) : now()) - new Date(start)) / 1000) : "";
 const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`;
-const warningsOf = mesh => mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, each.fix ? [each.fix.startsWith("meshflow ") ? " " : "; ", remedy(each.fix)] : null, each.output ? h("pre", {}, each.output.join("\n")) : null))) : null;
+const warningsOf = mesh => mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => li(each.text, each.fix ? [each.fix.startsWith("meshflow ") ? " " : "; ", remedy(each.fix)] : null, each.output ? h("pre", {}, each.output.join("\n")) : null))) : null;
 const drawResource = ([name, { used, total }]) => name === "memory" ? ["Memory", `${used ? size(used) : 0} of ${size(total)} set aside`] : [name === "gpus" ? "GPUs" : name, `${used} of ${total} in use`];
 const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
@@ -146,6 +146,7 @@ const asJson = value => typeof value === "bigint" ? String(value) : Array.isArra
 const asText = value => typeof value === "string" ? value : asJson(value);
 const written = values => Object.entries(values || {}).map(([name, value]) => `${name}=${asText(value)}`).join("  ");
 const quoted = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+const account = run => run.user?.replace(/@[^@]*$/, "");
 const short = run => run.id.slice(0, 8);
 const ESCAPE = /(\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~]))/;
 const announce = text => { const line = document.getElementById("announcement"); if (line.textContent !== text) line.textContent = text; };
@@ -153,15 +154,16 @@ const announce = text => { const line = document.getElementById("announcement");
 // --- pieces ---
 
 const soft = (...text) => h("p", { class: "soft" }, text);
-const p = (...content) => h("p", {}, content);
+const [p, h1, h2, div, li, tr] = ["p", "h1", "h2", "div", "li", "tr"].map(tag => (...content) => h(tag, {}, content));
+const block = (kind, ...content) => h("div", { class: kind }, content);
 const muted = (...text) => h("span", { class: "soft" }, text);
-const strip = (...content) => h("div", { class: "bar" }, content);
+const strip = (...content) => block("bar", content);
 const errorLine = () => h("p", { class: "problem", role: "alert" });
 const button = (text, onclick, more) => h("button", { type: "button", onclick, ...more }, text);
-const sheet = (title, ...content) => h("section", { class: "sheet", "data-key": title }, h("h2", {}, title), content);
+const sheet = (title, ...content) => h("section", { class: "sheet", "data-key": title }, h2(title), content);
 const fields = pairs => h("dl", {}, pairs.filter(Boolean).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 // A heading is "Name" or "Name.class".
-const table = (heads, rows) => h("div", { class: "rows" }, h("table", {}, h("thead", {}, h("tr", {}, heads.map(each => h("th", { scope: "col", class: each.split(".")[1] }, each.split(".")[0])))), h("tbody", {}, rows)));
+const table = (heads, rows) => block("rows", h("table", {}, h("thead", {}, tr(heads.map(each => h("th", { scope: "col", class: each.split(".")[1] }, each.split(".")[0])))), h("tbody", {}, rows)));
 const td = (kind, ...content) => h("td", { class: kind || null, title: kind.includes("text") ? content[0] : null }, content);
 const row = (address, key, ...cells) => h("tr", { tabindex: 0, "data-key": key, onclick: event => { if (!event.target.closest("a")) go(address); } }, cells);
 const link = (address, ...text) => h("a", { href: `#${address}` }, text);
@@ -200,10 +202,10 @@ const downloads = (items = []) => items.length ? h("span", { class: "downloads" 
   items.filter(each => each.warning).map(each => muted(each.warning))) : null;
 
 function why(reason) {
-  return h("div", { class: "why" },
+  return block("why",
     reason.text, reason.since ? muted(" (", when(reason.since), ")") : null,
     reason.until ? muted(" until ", when(reason.until)) : null,
-    reason.fix ? h("div", {}, remedy(reason.fix)) : null, reason.because.map(why));
+    reason.fix ? div(remedy(reason.fix)) : null, reason.because.map(why));
 }
 
 // The current address with other parameters, or with another path. Empty parameters are left out.
@@ -240,20 +242,20 @@ const places = {
     const isRead = newest && shownHash === currentHash() && (scrollY > 0 || main.querySelector("tbody:hover, tbody:focus-within"));
     const items = runs.items.filter(run => !isRead || run.created_at <= newest), fresh = runs.items.length - items.length;
     newest = items[0]?.created_at;
-    const names = [...new Set([...runs.items.map(run => run.workflow), query.get("workflow")])].filter(Boolean).sort();
+    const among = (key, read) => choice(query, key, [["", `all ${key}s`], ...[...new Set([...runs.items.map(read), query.get(key)])].filter(Boolean).sort().map(name => [name, name])]);
     return [
-      strip(h("h1", {}, "Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
+      strip(h1("Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
         fresh ? button(`${fresh} new`, () => { newest = null; refresh(); }) : null, h("a", { href: "#/submit", class: "button main", "data-key": "submit" }, "Submit a workflow")),
       warningsOf(mesh),
-      mesh.calls.items.length ? h("ul", { class: "sheet calls", "data-key": "calls", "aria-label": "Calls of programs" }, mesh.calls.items.map(each => h("li", {}, "Calls of ", link("/nodes", each.function), `: ${callsOf(each)}`))) : null,
+      mesh.calls.items.length ? h("ul", { class: "sheet calls", "data-key": "calls", "aria-label": "Calls of programs" }, mesh.calls.items.map(each => li("Calls of ", link("/nodes", each.function), `: ${callsOf(each)}`))) : null,
       strip(searchBox(query, "Search runs"),
         choice(query, "state", [["", "all states"], ["running,queued", "open"], ["completed", "completed"], ["failed,aborted,lost", "failed"], ["cancelled,stopped", "cancelled"]]),
-        choice(query, "workflow", [["", "all workflows"], ...names.map(name => [name, name])]),
+        among("workflow", run => run.workflow), among("user", account),
         h("input", { type: "date", class: "filter", "aria-label": "Day", value: query.get("day") || "", onchange: filter("day") })),
-      items.length ? h("div", { class: "sheet flat runs", "data-key": "runs" }, table(["State", "Workflow", "Arguments", "Tasks", "Started", "Took.number", "What it does, or why it ended"], items.map(run => row(`/runs/${run.id}`, run.id,
+      items.length ? h("div", { class: "sheet flat runs", "data-key": "runs" }, table(["State", "Workflow", "Arguments", "Tasks", "Started", "Took.number", "User", "What it does, or why it ended"], items.map(run => row(`/runs/${run.id}`, run.id,
         td("", stateOf(run)), td("name", link(`/runs/${run.id}`, run.name)), td("arguments mono", run.label),
         td("tight", h("progress", { class: run.state, max: run.counts.total || 1, value: run.counts.done, "aria-label": "Tasks done" }), ` ${run.counts.done}/${run.counts.total}`),
-        td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("text reason", [timeLeft(run), run.now?.text || run.summary].filter(Boolean).join("; "))))))
+        td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("tight", account(run)), td("text reason", [timeLeft(run), run.now?.text || run.summary, run.stopped_by && `stopped by ${run.stopped_by}`].filter(Boolean).join("; "))))))
         : h("div", { class: "sheet empty", "data-key": "none" }, query.size ? ["No run fits. ", link("/runs", "Show all")] : ["No run yet. Submit a workflow here, or in a terminal: ", command("meshflow submit simple")]),
       runs.older ? p(link(here({ before: runs.older }), "Older runs")) : null,
     ];
@@ -266,12 +268,12 @@ const places = {
     const act = (verb, onclick) => button(capital(verb), onclick, { title: `meshflow ${verb} ${short(run)}`, "data-key": verb === "resume" ? "pause" : verb });
     const hold = run.paused_at ? "resume" : "pause";
     return [
-      strip(h("h1", {}, run.name), h("span", { id: "state" }, stateOf(run)),
+      strip(h1(run.name), h("span", { id: "state" }, stateOf(run)),
         h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.work.done}/${run.work.total} tasks`), run.work.text && ` (${run.work.text})`, run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
         kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
           h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
       h("div", { class: "split", "data-key": run.id },
-        h("div", { class: "sheet" }, h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, capital(name)))),
+        block("sheet", h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, capital(name)))),
           h("div", { "data-key": shown }, left)),
         h("div", { class: "side", "data-key": `${dag}/${task}` }, !kept && run.waits_for.map(name => sendForm(run, name)), right)),
     ];
@@ -281,29 +283,29 @@ const places = {
     const [mesh, queues] = await Promise.all([ask("mesh"), ask("queues")]);
     const drain = node => confirmed(`Drain ${node.name}?`, [p("It finishes its tasks, takes no new ones, and then ends."), command(`meshflow stop ${quoted(node.name)}`)], () => ask(`nodes/${part(node.id)}/drain`, {}), "Drain the node");
     return [
-      strip(h("h1", {}, "Nodes")),
+      strip(h1("Nodes")),
       warningsOf(mesh),
-      h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
+      block("cards", mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
         strip(h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
-        h("div", { class: "slots" }, [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
+        block("slots", [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
           const busy = node.running[slot];
           if (!busy) return slot < node.busy_slots ? h("span", { class: "slot busy", title: "A task has several cpus" }, "in use") : h("span", { class: "slot" }, "free");
           const [, id, dag] = busy.run.match(/^([^/]*)\/?(.*)$/s), name = busy.is_call ? `calls of ${busy.task}` : titled(busy.task, busy.label);
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
         fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
-      mesh.pools.map(pool => [h("h2", {}, "Pool ", h("span", { class: "name" }, pool.id)),
+      mesh.pools.map(pool => [h2("Pool ", h("span", { class: "name" }, pool.id)),
         soft(`${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
         pool.jobs.length ? h("div", { class: "sheet flat", "data-key": `pool/${pool.id}` }, table(["Job", "State", "Id", "Reason"], pool.jobs.map(job => h("tr", { "data-key": job.name },
           td("", job.name), td("", job.state), td("", job.id), td("", job.reason))))) : null]),
-      mesh.replication && [h("h2", {}, "Replicas of the store"), mesh.replication.may_lose_host ? soft(capital(mesh.replication.text)) : null,
+      mesh.replication && [h2("Replicas of the store"), mesh.replication.may_lose_host ? soft(capital(mesh.replication.text)) : null,
         h("div", { class: "sheet flat", "data-key": "replicas" }, table(["Host", "State", "Vote", "Address"], mesh.replication.replicas.map(each => h("tr", { "data-key": each.address },
           td("", each.host), td(each.state === "silent" ? "problem" : "", each.state), td("", each.has_vote ? "yes" : "no"), td("mono", each.address)))))],
-      h("h2", {}, "Queues"),
-      h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
+      h2("Queues"),
+      block("sheet flat", table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
         td("", [...queue.nodes, ...queue.pools.map(name => `pool ${name}`)].join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
-        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), muted(` ${run.count} waiting, for ${lasted(run.since)}`))),
-          queue.calls.map(each => h("div", {}, `calls of ${each.function}`, muted(` ${callsOf(each)}`)))))))),
+        td("", queue.runs.map(run => div(link(`/runs/${run.id}?show=tasks&state=queued`, run.name), muted(` ${run.count} waiting, for ${lasted(run.since)}`))),
+          queue.calls.map(each => div(`calls of ${each.function}`, muted(` ${callsOf(each)}`)))))))),
     ];
   },
 
@@ -311,21 +313,21 @@ const places = {
     const found = await ask("schedules");
     const turn = (each, verb) => button(capital(verb), () => atOnce(`schedules/${each.id}/${verb}`), { title: `meshflow schedule ${verb} ${short(each)}` });
     return [
-      strip(h("h1", {}, "Schedules")),
-      found.items.length ? h("div", { class: "sheet flat" }, table(["Workflow", "When", "Next run", "Last run.wide", "Arguments.wide", "Action.number"], found.items.map(each => h("tr", { "data-key": each.id },
+      strip(h1("Schedules")),
+      found.items.length ? block("sheet flat", table(["Workflow", "When", "Next run", "Last run.wide", "Arguments.wide", "Action.number"], found.items.map(each => h("tr", { "data-key": each.id },
         td("", link(`/runs?workflow=${part(each.workflow)}`, each.workflow)), td("mono", each.files ?? `${each.cron}  ${each.timezone}`), td("text", each.is_paused ? state("paused") : each.files || each.explanation.code === "limit_reached" ? why(each.explanation) : when(each.next_at)),
         td("wide", each.last_run ? link(`/runs/${each.last_run}`, state(each.last_state)) : "none yet"), td("wide text mono", written(each.arguments)), td("number", turn(each, each.is_paused ? "resume" : "pause"))))))
-        : h("div", { class: "sheet empty" }, "Nothing is scheduled. ", command('meshflow schedule add "0 6 * * mon-fri" WORKFLOW')),
+        : block("sheet empty", "Nothing is scheduled. ", command('meshflow schedule add "0 6 * * mon-fri" WORKFLOW')),
     ];
   },
 
   async submit([name]) {
     const found = await ask("workflows"), chosen = found.items.find(each => each.name === name);
     return [
-      strip(h("h1", {}, chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
-      chosen ? form(chosen) : h("div", { class: "sheet flat" }, table(["Workflow", "What it does", "Parameters.wide"], found.items.map(each => row(`/submit/${part(each.name)}`, each.name,
+      strip(h1(chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
+      chosen ? form(chosen) : block("sheet flat", table(["Workflow", "What it does", "Parameters.wide"], found.items.map(each => row(`/submit/${part(each.name)}`, each.name,
         td("name", link(`/submit/${part(each.name)}`, each.name)), td("", (each.help || "").split("\n")[0]), td("wide text mono", each.parameters.map(one => one.name).join(", ")))))),
-      !chosen && (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => h("li", {}, each))) : null,
+      !chosen && (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => li(each))) : null,
     ];
   },
 };
@@ -364,14 +366,14 @@ const views = {
     let boxes = 0;
     const cpus = each => each.used_cpus === null ? each.asked_cpus > 1 ? `? of ${each.asked_cpus}` : "" : `${each.used_cpus.toFixed(1)} of ${each.asked_cpus}`;
     const memory = each => [each.peak_bytes ? size(each.peak_bytes) : each.asked_bytes && "?", each.asked_bytes && size(each.asked_bytes)].filter(Boolean).join(" of ");
-    const use = (title, items, isAsked) => table([title, "Attempts.number", "Time.number", "Longest.number", "CPU time.number", ...isAsked ? ["CPUs used.number"] : [], "Memory used.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)), td("number", took(each.cpu_s)),
+    const use = (title, items, isAsked) => table([title, "Attempts.number", "Time.number", "Longest.number", "CPU time.number", ...isAsked ? ["CPUs used.number"] : [], "Memory used.number"], items.map(each => tr(td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)), td("number", took(each.cpu_s)),
       isAsked ? [td("number", cpus(each)), td("number", memory(each))] : td("number", each.peak_bytes ? size(each.peak_bytes) : ""))));
     return [
-      h("div", {}, graphs.items.map((graph, place) => {
+      div(graphs.items.map((graph, place) => {
         boxes += Math.max(graph.boxes.length, 10);
         return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
       })),
-      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task, true), use("Node", slots.by_node)), soft("The most that one attempt has used, of what it has asked for. Short attempts are not measured, nor those that ran into their timeout.")] : soft("No task has started.")),
+      whenRead(times, slots => slots.items.length ? [h2("Timeline"), drawTimeline(run, slots), h2("Use of resources"), block("pair", use("Task", slots.by_task, true), use("Node", slots.by_node)), soft("The most that one attempt has used, of what it has asked for. Short attempts are not measured, nor those that ran into their timeout.")] : soft("No task has started.")),
     ];
   },
 
@@ -405,7 +407,7 @@ const views = {
     const fitting = found.items.filter(each => `/${wanted}`.endsWith(`/${each.id}`)).sort((a, b) => b.id.length - a.id.length)[0];
     const shown = fitting || found.items.find(each => each.id === `${run.name}.py`) || found.items[0];
     return [
-      h("h2", {}, "Made with"), fields(Object.entries(found.versions)), h("h2", {}, "Code that the run has used"),
+      h2("Made with"), fields(Object.entries(found.versions)), h2("Code that the run has used"),
       wanted && !fitting ? soft(`${wanted} was not submitted with the run.`) : null,
       shown ? [h("p", { class: "bar" }, found.items.map(each => each === shown ? h("b", {}, each.id) : link(here({ file: each.id, line: "" }), each.id))),
         shown.text === null ? soft(`${size(shown.size_bytes)}, not shown`) : h("pre", { class: "lines source", tabindex: 0, "data-key": shown.id }, shown.text.trimEnd().split("\n").map((text, place) => h("div", { class: fitting && place + 1 === Number(query.get("line")) ? "marked" : null }, text || " ")))]
@@ -440,7 +442,7 @@ function drawGraph(run, graph, chosen) {
   const placed = fitting ?? graph.layouts[0], { width, height } = placed;
   const arrows = graph.arrows.map(([from, to], place) => s("path", { class: `arrow${graph.boxes[from].is_critical && graph.boxes[to].is_critical ? " decides" : ""}`, d: placed.arrows[place] }));
   const boxes = graph.boxes.map((box, place) => drawBox(run, graph, chosen, box, placed.boxes[place]));
-  return h("div", { class: "drawing graph" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: fitting ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
+  return block("drawing graph", s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: fitting ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
 }
 
 const KINDS = 8;
@@ -454,7 +456,7 @@ function drawTimeline(run, slots) {
   const kinds = [...new Set(all.filter(bar => ["succeeded", "running"].includes(bar.state)).toSorted((a, b) => Date.parse(a.start) - Date.parse(b.start)).map(each => each.stem))].filter(name => longest.includes(name));
   const paint = bar => ["succeeded", "running"].includes(bar.state) ? `kind-${kinds.indexOf(bar.stem) + 1}${bar.state === "running" ? " open" : ""}` : `s-${bar.state}`;
   const keys = new Map([...kinds.map((name, place) => [`kind-${place + 1}`, name]), ...all.map(bar => bar.state === "running" ? ["kind-0 open", "pale: running"] : [paint(bar), bar.state === "succeeded" ? kinds.includes(bar.stem) ? bar.stem : "others" : bar.state])]);
-  const legend = h("ul", { class: "legend", "aria-label": "Colours of the timeline" }, [...keys].map(([own, name]) => h("li", {}, s("svg", { width: 12, height: 12 }, s("rect", { class: own, width: 12, height: 12, rx: 2 })), name)));
+  const legend = h("ul", { class: "legend", "aria-label": "Colours of the timeline" }, [...keys].map(([own, name]) => li(s("svg", { width: 12, height: 12 }, s("rect", { class: own, width: 12, height: 12, rx: 2 })), name)));
   const bars = slots.items.map((slot, place) => s("g", {}, slot.bars.map(bar => {
     const from = Date.parse(bar.start), name = bar.count > 1 ? `${bar.count} attempts, from ${bar.task} on` : `${titled(bar.task, bar.label)}${bar.attempt > 1 ? ` (attempt ${bar.attempt})` : ""}`;
     return s("rect", { class: `span ${paint(bar)}${bar.is_critical ? " critical" : ""}`, x: share(start, from), y: place * 20 + 2, width: share(from, Math.max(Date.parse(bar.end), from + whole / 400)), height: 16, rx: 2, onclick: () => go(ofTask(run, bar.dag, bar.task)) },
@@ -462,7 +464,7 @@ function drawTimeline(run, slots) {
   })));
   const decisive = [...new Map(slots.critical.map(each => [`${each.dag}/${each.task}`, each])).values()];
   return [
-    h("div", { class: "drawing timeline" }, h("div", {}, slots.items.map((slot, place) => h("div", {}, slots.items[place - 1]?.node === slot.node ? "\u00a0" : slot.node))),
+    block("drawing timeline", div(slots.items.map((slot, place) => div(slots.items[place - 1]?.node === slot.node ? "\u00a0" : slot.node))),
       s("svg", { width: "100%", height: height + 20, role: "img", "aria-label": "Timeline; the view Tasks has the same as a table" },
         [0, 1, 2, 3, 4].map(step => [s("line", { x1: `${step * 25}%`, x2: `${step * 25}%`, y2: height + 4 }), s("text", { class: "count soft", x: `${step * 25}%`, y: height + 16, "text-anchor": step ? step < 4 ? "middle" : "end" : "start" }, step ? took(whole * step / 4000) : "0")]), bars)),
     legend,
@@ -486,7 +488,7 @@ function downloadsOf(result) {
 const drawResult = (run, result) => result.parts.map(each => figure(each, each === wholeOf(result) ? null : downloads(filesOf(each)), each.tasks ? drawRows(run, result.dag, each) : contentOf(each)));
 const drawPart = each => figure(each, downloads(filesOf(each)), contentOf(each));
 const figure = (each, links, content) => h("figure", {}, each.name || links ? h("figcaption", {}, each.name, links) : null, content, each.caption && !each.tasks ? soft(each.caption) : null);
-const values = (columns, rows) => h("div", { class: "values", tabindex: 0 }, h("table", {}, h("thead", {}, h("tr", {}, columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, rows)));
+const values = (columns, rows) => h("div", { class: "values", tabindex: 0 }, h("table", {}, h("thead", {}, tr(columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, rows)));
 
 const ROWS_IN_VIEW = 10;
 
@@ -494,7 +496,7 @@ function contentOf(each) {
   if (each.form === "picture") return h("img", { src: each.url, class: each.caption && "frame", alt: each.name || "A picture that the task has made" });
   if (each.form === "note") return soft(each.text);
   if (each.form !== "table") return h("pre", { class: { code: "lines", problem: "problem" }[each.form] }, each.text);
-  return [each.columns.length ? values(each.columns, each.rows.map(cells => h("tr", {}, cells.map(text => h("td", {}, text))))) : h("div", { class: "values", tabindex: 0 }, fields(each.rows)),
+  return [each.columns.length ? values(each.columns, each.rows.map(cells => tr(cells.map(text => h("td", {}, text))))) : h("div", { class: "values", tabindex: 0 }, fields(each.rows)),
     each.total > each.rows.length ? soft(`the first ${each.rows.length} of ${counted(each.total, "row")}`) : each.total > ROWS_IN_VIEW ? soft(counted(each.total, "row")) : null];
 }
 
@@ -536,7 +538,7 @@ const drawNotebooks = notebooks => notebooks.items.map((each, place) => h("detai
 function output(run, lines, task) {
   const text = () => lines.items.map(line => `${task ? "" : `${line.task} | `}${line.text}\n`).join("").toWellFormed();
   const url = kept ? `data:text/plain;charset=utf-8,${part(text())}` : `${api}/runs/${run.id}/logs.txt${task ? `?task=${part(task)}` : ""}`;
-  return h("section", { class: "sheet", "data-key": "Output" }, h("h2", {}, "Output"), downloads(lines.total ? [{ format: "txt", name: `${run.name}-${short(run)}.txt`, url }] : []), printed(lines, !task));
+  return h("section", { class: "sheet", "data-key": "Output" }, h2("Output"), downloads(lines.total ? [{ format: "txt", name: `${run.name}-${short(run)}.txt`, url }] : []), printed(lines, !task));
 }
 
 function printed(lines, isAll) {
@@ -574,7 +576,7 @@ async function runPanel(run) {
       debugging(run, failed.dag, failed.name), failure(failed)) : null,
     Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
     output(run, lines, ""),
-    sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], run.owner && ["Driven by", run.owner], run.ended_at && ["Ended", when(run.ended_at)]])),
+    sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], ...[["User", run.user], ["Stopped by", run.stopped_by], ["Paused by", run.paused_by], ["Driven by", run.owner]].filter(pair => pair[1]), run.ended_at && ["Ended", when(run.ended_at)]])),
   ];
 }
 
@@ -588,7 +590,7 @@ async function taskPanel(run, { dag, task }) {
     h("section", { class: "sheet" }, strip(h("h3", { class: "grow" }, task, labelled(found.label)), link(here({}, `/runs/${run.id}`), "Back to the run")), why(withoutError(found.explanation, found.attempts.at(-1)?.summary)),
       p(command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`)), found.explanation.code === "failed" ? debugging(run, dag, task) : null),
     found.explanation.processes.length ? sheet("Now", found.explanation.processes.map(each => [p(each.text), each.stack ? traced(each.stack) : null])) : null,
-    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), muted(" ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure(each) : traced(each.reason)) : null))) : null,
+    found.attempts.length ? sheet("Attempts", found.attempts.map(each => block("attempt", state(each.event), muted(" ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? (each.event === "failed" ? failure(each) : traced(each.reason)) : null))) : null,
     ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     output(run, lines, `${dag}/${task}`),
     found.has_rows || ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => [downloadsOf(each), drawResult(run, each)]), drawNotebooks(made.notebooks), drawFiles(made.files),
@@ -602,7 +604,7 @@ function confirmed(title, content, action, text) {
   const problem = errorLine();
   const act = async event => { event.target.disabled = true; try { await action(); dialog.close(); refresh(); } catch (error) { problem.textContent = error.message; event.target.disabled = false; } };
   const close = button("Close", () => dialog.close());
-  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), h("div", {}, content), problem, strip(close, action ? button(text, act, { class: "main" }) : null));
+  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), div(content), problem, strip(close, action ? button(text, act, { class: "main" }) : null));
   if (!dialog.open) dialog.showModal();
   close.focus();
 }
@@ -617,14 +619,14 @@ const sendForm = (run, name) => h("form", { class: "sheet", "data-key": name, on
 
 function end(run, verb) {
   const says = verb === "stop" ? "Nothing new starts, and running tasks come to their end." : "Running tasks are killed.";
-  confirmed(`${capital(verb)} ${run.name}?`, [p(says), command(`meshflow ${verb} ${short(run)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${capital(verb)} the run`);
+  confirmed(`${capital(verb)} ${run.name}?`, [run.user && p(`This run belongs to ${run.user}.`), p(says), command(`meshflow ${verb} ${short(run)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${capital(verb)} the run`);
 }
 
 async function retry(run) {
   confirmed(`Retry ${run.name}`, soft("Looking at what would run again…"));
   try {
     const plan = await ask(`runs/${run.id}/retry`, { dry_run: true }), again = plan.again;
-    if (dialog.open) confirmed(`Retry ${run.name}?`, [p(`To run again: ${counted(again.length, "task")}. To keep: ${counted(plan.kept, "result")}.`), plan.note ? soft(plan.note) : null, h("ul", {}, again.slice(0, 12).map(each => h("li", {}, `${each.task}: ${each.reason}`))), again.length > 12 ? soft(`and ${again.length - 12} more`) : null, command(`meshflow retry ${short(run)}`)],
+    if (dialog.open) confirmed(`Retry ${run.name}?`, [p(`To run again: ${counted(again.length, "task")}. To keep: ${counted(plan.kept, "result")}.`), plan.note ? soft(plan.note) : null, h("ul", {}, again.slice(0, 12).map(each => li(`${each.task}: ${each.reason}`))), again.length > 12 ? soft(`and ${again.length - 12} more`) : null, command(`meshflow retry ${short(run)}`)],
       async () => go(`/runs/${(await ask(`runs/${run.id}/retry`, {})).id}`), "Run them again");
   } catch (error) { if (dialog.open) confirmed(`${run.name} cannot be retried`, p(error.message)); }
 }
@@ -653,14 +655,14 @@ async function look() {
   const late = setTimeout(() => { if (own === turn && isOther) { shownHash = ""; main.replaceChildren(h("p", { class: "empty" }, "One moment…")); } }, 400);
   let content, problem;
   try { content = await places[place](names.slice(1).map(decodeURIComponent), new URLSearchParams(hash.split("?")[1])); }
-  catch (error) { problem = error; content = h("div", { class: "sheet empty" }, h("h1", {}, error.message), error.hint ? p(error.hint) : null); }
+  catch (error) { problem = error; content = block("sheet empty", h1(error.message), error.hint ? p(error.hint) : null); }
   clearTimeout(late);
   if (own !== turn) return;
   // Times grow older, and nodes come and go, without any news.
   clearTimeout(tick);
   if (!kept) tick = setTimeout(change, Math.max(place === "nodes" || problem?.isAway ? 2000 : 5000, 10 * (performance.now() - began)));
   if (problem?.isAway) { lost(problem.message); if (!isOther) return; } else if (isListening) found();
-  show(h("div", {}, content), isOther, hash !== shownHash);
+  show(div(content), isOther, hash !== shownHash);
   shownHash = problem ? "" : hash;
 }
 
