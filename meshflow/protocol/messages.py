@@ -157,6 +157,8 @@ class Want(Struct, tag=50):
     """Whether the node should keep for one of them what becomes free."""
     place: int = 0
     """The number of other wants of the same run that go first, because their tasks have a longer way to its end."""
+    user: str = ""
+    """The account whose job is next; empty: unknown."""
 
 
 class Wanted(Struct, tag=35):

@@ -30,11 +30,11 @@ def mesh(count: int = 1, slots: int = 4, capacity: Capacity = NODE, seed: int = 
     return cluster
 
 
-def submit(cluster: Cluster, name: str, program: Program, count: int = 1, **options: object) -> RunId:
+def submit(cluster: Cluster, name: str, program: Program, count: int = 1, user: str = "", **options: object) -> RunId:
     """Tasks of the same program, whose durations differ a little, so that slots become free one by one."""
     tasks = {f"{name}{at}": replace(program, duration_s=program.duration_s * (1 + at % 7 / 10)) for at in range(count)}
     dag = define(name, tasks, options=dict.fromkeys(tasks, Options(**options)))  # type: ignore[typeddict-item]
-    return cluster.submit(workflow(name, [dag]), [dag])
+    return cluster.submit(workflow(name, [dag]), [dag], user=user)
 
 
 def started(cluster: Cluster, name: str) -> list[Execution]:
@@ -228,3 +228,17 @@ def test_thousands_of_different_needs_cost_a_few_messages_each() -> None:
     cluster.submit(workflow("many", [dag]), [dag])
     assert cluster.run_until_final(10.0)
     assert cluster.world.sent["Wanted"] + cluster.world.sent["Booked"] < 4 * len(tasks)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    ("anns", "bobs"), [("cpus=1", "memory=1"), ("", "cpus=1"), ("cpus=1", ""), ("gpus=1", "gpus=1")]
+)
+def test_users_share_the_slots_whatever_their_needs_and_priorities(nodes: int, anns: str, bobs: str) -> None:
+    cluster = mesh(nodes)
+    for run in range(4):
+        submit(cluster, f"ann{run}_", Program(1.0), 50, "ann@lab", needs=anns, priority=5)
+    submit(cluster, "bob", Program(1.0), 200, "bob@lab", needs=bobs)
+    cluster.run(12.0)
+    least = 0.25 if anns == bobs and nodes > 1 else 0.35  # An owner names only one user for equal needs.
+    assert least < len(started(cluster, "bob")) / len(started(cluster, "")) < 0.65

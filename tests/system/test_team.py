@@ -3,22 +3,17 @@
 import json
 import os
 import pty
-import stat
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
-from shlex import quote
 
 import pytest
 
-from meshflow.testing.lab.hosts import PACKAGE, Host, Lab
+from meshflow.testing.lab.accounts import Account, account_setup
+from meshflow.testing.lab.hosts import Lab
 from tests.skips import need_lab
 
 pytestmark = [pytest.mark.system, pytest.mark.unforked]
-
-IDS = {"alice": 61001, "bob": 61002, "61003": 61003}
-"""The last account has no entry in /etc/passwd."""
 
 WORK = """
 import os, time
@@ -66,43 +61,13 @@ client = meshflow.Client()
 """
 
 
-class Login:
-    """An account on a host."""
-
-    def __init__(self, account: str, host: Host, **variables: str) -> None:
-        self.host, home, number = host, f"/tmp/{account}", IDS[account]
-        host.run("install", "-d", "-m700", f"-o{number}", home)
-        variables |= {"HOME": home, "PATH": os.defpath, "PYTHONPATH": str(PACKAGE), "USER": "root"}
-        self.prefix = ["setpriv", f"--reuid={number}", f"--regid={number}", "--clear-groups", "env", "-i", "-C", home]
-        self.prefix += [f"{name}={value}" for name, value in variables.items()]
-        self.command = [*self.prefix, sys.executable, "-m", "meshflow"]
-
-    def cli(self, *words: str) -> str:
-        return self.host.run(*self.command, *words).strip()
-
+class Login(Account):
     def status(self, run: str) -> dict:
         return json.loads(self.cli("status", run, "-o", "json"))
-
-    def write(self, name: str, text: str) -> None:
-        self.host.run(*self.prefix, "sh", "-c", f"umask 077; cat > {name}", text=text)
 
     def program(self, *lines: str) -> str:
         self.write("work.py", WORK + "\n".join(lines))
         return self.host.run(*self.prefix, sys.executable, "work.py").strip()
-
-
-def mounts_for_python() -> Iterator[str]:
-    """Python may be in a private folder. On a lab host, a folder with only Python and MeshFlow replaces that folder."""
-    closed: dict[Path, list[Path]] = {}
-    for path in sorted({Path(each).resolve() for each in (sys.base_prefix, sys.prefix, PACKAGE)}):
-        for parent in [each for each in path.parents if not each.stat().st_mode & stat.S_IXOTH][-1:]:
-            closed.setdefault(parent, []).append(path)
-    for parent, paths in closed.items():
-        yield "view=$(mktemp -d -p /tmp); chmod 755 $view"
-        for path in paths:
-            target = f"$view/{quote(str(path.relative_to(parent)))}"
-            yield f"mkdir -p {target}; mount --bind {quote(str(path))} {target}"
-        yield f"mount --rbind $view {quote(str(parent))}"
 
 
 @pytest.fixture(scope="module")
@@ -110,9 +75,7 @@ def team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Login]]
     """Alice runs the nodes, and the others join as docs/team.md says."""
     need_lab()
     folder = tmp_path_factory.mktemp("team")
-    entries = [f"{name}:x:{IDS[name]}:{IDS[name]}::/tmp/{name}:/bin/sh\n" for name in ("alice", "bob")]
-    (folder / "passwd").write_text("".join(["root:x:0:0::/root:/bin/sh\n", *entries]))
-    setup = [f"mount --bind {quote(str(folder / 'passwd'))} /etc/passwd", *mounts_for_python()]
+    setup = account_setup(folder)
     with Lab(folder / "lab") as lab:
         hosts = [lab.add_host(f"lab{number}", setup=setup) for number in (1, 2, 3)]
         logins = {"alice@lab1": (alice := Login("alice", hosts[0]))}

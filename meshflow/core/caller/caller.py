@@ -509,7 +509,8 @@ class Caller:
         if self._dispatcher.with_needs.is_active:
             for to, wants in self._dispatcher.with_needs.wants(now):
                 self._seen.setdefault(to, 0)
-                effects.append(Send(to, Wanted(wants, is_caller=True)))
+                own = tuple([replace(want, user=self._settings.account) for want in wants])
+                effects.append(Send(to, Wanted(own, is_caller=True)))
         return effects
 
     def deadline(self) -> float:

@@ -236,6 +236,8 @@ class Dispatcher:
 
     def _plain_order(self, node: NodeId, run: RunId) -> Order | None:
         lines = [line.jobs for line in self._lines.values() if node in line.nodes]
+        if any(user != self.shares.user_of(run) for jobs in lines for user in jobs.user_priorities):
+            return Order(0, False, None, is_of_other_user=True)
         orders = [Order(jobs.priority // self._ranks, *jobs.urgency(run)) for jobs in lines if len(jobs)]
         return max(orders, key=lambda order: (*order[:2], order.rank or 0.0), default=None)
 

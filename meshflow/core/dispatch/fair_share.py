@@ -59,6 +59,10 @@ class FairShare:
             if not account.run_count:
                 del self._accounts[account.key]
 
+    def user_of(self, run: RunId) -> str:
+        """The user of a dag run; empty: unknown."""
+        return self.users[run].key[0] if run in self.users else ""
+
     def invalidate(self, run: RunId) -> None:
         """Jobs of the dag run may have started or ended."""
         self._changed[run] = None

@@ -11,7 +11,7 @@ Invariants:
 1. A node is only told of jobs that fit into all that it has. Lines that fit no node cause no work.
 2. When a line has got no booking for `HOLD_S`, one node is asked to hold, and one more whenever the wait doubles.
 3. The work for a job does not grow with the number of jobs, or of the lines of a kind.
-4. A node gets no job while plain ones wait that it could run, and that go first.
+4. A node gets no job while plain ones wait that it could run, and that go first. Those of another user take turns.
 5. The lines of a run go by the ranks of their next jobs. A line does not hold against those that rightly pass it.
 """
 
@@ -60,6 +60,7 @@ class Order(NamedTuple):
     """Whether it was put first in its run, because it frees memory."""
     rank: float | None
     """None: it cannot be compared."""
+    is_of_other_user: bool = False
 
 
 class _Line(Struct, frozen=False, eq=False):
@@ -271,6 +272,8 @@ class NeedsQueue:
     def _precedence(self, line: _Line, node: NodeId) -> int:
         """As in `Want`."""
         own, plain = self._order(line, node), self._plain_order(node, line.jobs.next_run)
+        if plain is not None and plain.is_of_other_user:
+            return 0
         if plain is None:
             return int(own[:2] > (0, False))
         size = 2 if own.rank is None or plain.rank is None or own.is_first else 3
@@ -333,14 +336,15 @@ class NeedsQueue:
         places = self._ranked[member.id] = self._places_of(
             [line for line in lines if member.id in line.nodes], member.id
         )
-        for line in sorted(places, key=lambda line: (-line.priority, line.since)):
+        for line in sorted(places, key=lambda line: (*line.jobs.precedence[:2], -line.priority, line.since)):
             needs = line.constraints.needs
             if needs not in wants:
                 count, waited_s = min(len(line.jobs), member.slots), max(0.0, now - line.since)
                 if (precedence := self._precedence(line, member.id)) < 0:
                     self._deferred.setdefault(member.id, []).append(line)
+                user = self._shares.user_of(line.jobs.next_run)
                 wants[needs] = Want(
-                    needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line]
+                    needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line], user
                 )
         return tuple(wants.values())
 

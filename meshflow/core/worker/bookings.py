@@ -5,12 +5,12 @@ Owners say what their jobs want. The node *books* the amounts for one job, and t
 Invariants:
 1. The bookings and the jobs together never need more than the node has. A job without a booking is accepted only if
    it could be booked now. A task that waits for others lends its cpus, and keeps everything else.
-2. Wants are served by priority, then by their places in their runs, and then in turns.
-   Jobs with needs and plain jobs share the slots.
+2. The user with the fewest cpus here goes first. A user's wants are served by priority, then by their places in their
+   runs, and then in turns. Jobs with needs and plain jobs share the slots.
 3. The first want that asks for it *holds*: what one such job needs is kept for it as it becomes free. Memory is only
    kept once the devices and named resources are there, and cpus once the memory is, so other jobs run meanwhile.
    A want does not hold if it needs what a waiting task keeps, whose children could then never start.
-   A want with a higher priority than other waiting jobs holds without asking.
+   A want with a higher priority than other waiting jobs of its user holds without asking.
 4. Bookings and wants lapse if their owner is silent.
 5. A job under a limit of the mesh is booked only with a permit, and is not accepted without a booking.
 6. A job lends its named resources to the tasks that it calls. The resources are free when these have ended too.
@@ -88,6 +88,7 @@ class _Booking(Struct):
     """Its named resources, as its calls borrow them."""
     units: dict[str, list[str]] = field(default_factory=dict)
     """By the names in `needs`."""
+    user: str = ""
     has_ended: bool = False
 
 
@@ -111,6 +112,8 @@ class Bookings:
         """What is kept for the want that holds."""
         self.capacity = capacity
         self.permits = Permits()
+        self._served_at: dict[str, float] = {}
+        """When each user has last got a booking."""
 
     @property
     def jobs(self) -> dict[Attempt, str]:
@@ -153,10 +156,10 @@ class Bookings:
     def accept(self, owner: NodeId, attempt: Attempt, needs: str, free_slots: int, now: float) -> str:
         """A job has arrived. Returns what it gets, with its devices; empty: there is no room for it. `free_slots` does
         not contain `kept_slots`."""
-        amounts, permit = self._amounts(needs), 0
+        amounts, permit, user = self._amounts(needs), 0, ""
         places = self.permits.places_for(amounts) if self.permits.limits else ()
         if booked := self._booked.get((owner, needs)):
-            permit = booked.pop(0).permit
+            permit, user = booked[0].permit, booked.pop(0).user
             self.kept_slots -= 1
         elif places or lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
             return ""
@@ -168,7 +171,7 @@ class Bookings:
         devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
         lent = lent_by(attempt.run, attempt.task, attempt.attempt, amounts)
         units = {name: self._free_units(name)[:count] for name, count in amounts.items()} if lent else {}
-        self._jobs[attempt], self.is_active = _Booking(amounts, math.inf, devices, permit, lent, units), True
+        self._jobs[attempt], self.is_active = _Booking(amounts, math.inf, devices, permit, lent, units, user), True
         text = to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0})
         text = " ".join([text, *(each for own in units.values() for each in own)])
         return with_devices(with_period(text, self.permits.period_s(places)), devices)
@@ -191,10 +194,12 @@ class Bookings:
         now: float,
         plain_priority: int | None = None,
         clients: Container[NodeId] = (),
+        plain_users: Sequence[str] = (),
     ) -> dict[NodeId, list[str]]:
         """Book what is free. Returns the needs of the new bookings, by owner. `present` are the attempts on this node,
         and `lending` those that wait for others. `idle_slots` would be free if each of them took one.
-        `plain_priority` is the highest of the plain tasks that wait at any owner. Calls of `clients` ignore it."""
+        `plain_priority` is the highest of the plain tasks that wait at any owner. Calls of `clients` ignore it, and
+        so does a job that meets another user among the `plain_users`."""
         self._expire(present, now)
         wide = sum(job.needs[CPUS] - 1 for attempt, job in self._jobs.items() if attempt not in lending)
         self.kept_slots = wide + sum(each.needs[CPUS] for booked in self._booked.values() for each in booked)
@@ -205,16 +210,20 @@ class Bookings:
         self._held, self.lacks_slots = {}, False
         new: dict[NodeId, list[str]] = {}
         held_slots = 0
-        wants = sorted(self._wants.values(), key=_order)
-        lowest = min(wants[-1].want.priority if wants else 0, math.inf if plain_priority is None else plain_priority)
+        wants = self._in_order(self._wants.values(), lending)
+        lowest = {each.want.user: each.want.priority for each in wants}
         for at, each in enumerate(wants):  # It grows: a want that was served comes again after the others.
             key, needs = (each.owner, each.want.needs), self._amounts(each.want.needs)
             if each.count <= len(self._booked.get(key, ())):
                 continue
-            missing, holds = lacking(needs, free), (each.want.holds or each.want.priority > lowest) and not self._held
-            has_turn = self._has_turn(each.want, used, needs[CPUS]) if plain_waits else each.want.precedence >= 0
-            if plain_priority is not None and each.want.priority != plain_priority and each.owner not in clients:
-                has_turn = each.want.priority > plain_priority or (has_turn and not plain_waits)
+            want, missing = each.want, lacking(needs, free)
+            rival_priority = want.priority if plain_priority is None else plain_priority
+            if any(user != want.user for user in plain_users):
+                want, rival_priority = replace(want, precedence=min(0, want.precedence)), want.priority
+            holds = (want.holds or want.priority > min(lowest[want.user], rival_priority)) and not self._held
+            has_turn = self._has_turn(want, used, needs[CPUS]) if plain_waits else want.precedence >= 0
+            if want.priority != rival_priority and each.owner not in clients:
+                has_turn = want.priority > rival_priority or (has_turn and not plain_waits)
             places = self.permits.places_for(needs) if self.permits.limits and has_turn and not missing else ()
             permit = self.permits.take(places) if places else 0
             if places and not permit:
@@ -222,12 +231,14 @@ class Bookings:
                 if self.permits.request(places, count, now):
                     free, self.kept_slots, self.lacks_slots = _minus(free, needs), self.kept_slots + needs[CPUS], True
             elif has_turn and not missing:
-                self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S, permit=permit))
+                self._booked.setdefault(key, []).append(
+                    _Booking(needs, now + _BOOKING_S, permit=permit, user=want.user)
+                )
                 new.setdefault(each.owner, []).append(each.want.needs)
                 free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
                 each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
-                place = len(wants) - sum(_order(other) > _order(each) for other in wants[at + 1 :])
-                wants.insert(place, each)
+                self._served_at[want.user] = now
+                wants[at + 1 :] = self._in_order([*wants[at + 1 :], each], lending)
             elif holds and not lacking(needs, reachable):
                 self._held = _kept_for(needs, missing)
                 free, held_slots = _minus(free, self._held), self._held.get(CPUS, 0) if has_turn else 0
@@ -240,6 +251,16 @@ class Bookings:
         if self.permits:
             self._return_permits(now)
         return new
+
+    def _in_order(self, wants: Iterable[_Want], lending: Container[Attempt]) -> list[_Want]:
+        """Invariant 2."""
+        loads = Counter[str]()
+        running = [job for attempt, job in self._jobs.items() if attempt not in lending]
+        for job in (*running, *(each for booked in self._booked.values() for each in booked)):
+            loads[job.user] += job.needs[CPUS]
+        return sorted(
+            wants, key=lambda each: (loads[each.want.user], self._served_at.get(each.want.user, 0), _order(each))
+        )
 
     def _return_permits(self, now: float) -> None:
         waiting = Counter[Places]()

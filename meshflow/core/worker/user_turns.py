@@ -37,6 +37,11 @@ class UserTurns:
         return self._owner_counts[user, priority] - (self.waiting.get(owner, {}).get(user) == priority)
 
     @property
+    def users(self) -> list[str]:
+        """The users whose jobs wait, once for each priority."""
+        return [user for user, _ in self._owner_counts]
+
+    @property
     def has_rivals(self) -> bool:
         """Whether the jobs of several users wait."""
         return len({user for user, _ in self._owner_counts}) > 1

@@ -433,9 +433,8 @@ class Worker:
             self._return_job(first)  # There may be seconds of them, if they were taken for shorter.
         idle_slots = self.settings.slots + self._signals.lent_count - len(self._held)
         plain_waits = self._credit.is_wanted or now < self._plain_until
-        booked = self.bookings.book(
-            self._held, self._signals.lending, idle_slots, plain_waits, now, self._credit.top_priority, self.callers
-        )
+        rivals = self._credit.top_priority, self.callers, self.user_turns.users
+        booked = self.bookings.book(self._held, self._signals.lending, idle_slots, plain_waits, now, *rivals)
         if self._credit.is_wanted and self._slots > len(self._held):
             self._plain_until = now + _PLAIN_TURN_S
         return [Send(owner, Booked(tuple(needs))) for owner, needs in booked.items()]

@@ -150,10 +150,12 @@ class Cluster:
 
     # --- the client ---
 
-    def submit(self, spec: WorkflowSpec, dags: Sequence[DagDefinition], in_s: float | None = None) -> RunId:
+    def submit(
+        self, spec: WorkflowSpec, dags: Sequence[DagDefinition], in_s: float | None = None, user: str = ""
+    ) -> RunId:
         """Accept a workflow in the same way as a client: store it, then notify a node. `in_s` is the delay of its start
         in seconds; None: no delay."""
-        record = self._new_record(spec)
+        record = replace(self._new_record(spec), user=user)
         self._create(replace(record, start_at=None if in_s is None else record.created_at + in_s), dags, spec)
         self.accepted.append(record.run)
         self._hint(record.run)
