@@ -93,9 +93,14 @@ def borrowing(needs: str, lent: str) -> str:
     return to_text({names.get(name, name): count for name, count in own.items()})
 
 
+def borrows(needs: str) -> bool:
+    """Whether a job borrows anything. It then runs even on a draining node, which waits for the lender."""
+    return _BORROWED in needs
+
+
 def declared(needs: str) -> str:
     """The needs as their task has declared them, without lenders."""
-    if _BORROWED not in needs:
+    if not borrows(needs):
         return needs
     return to_text({base_name(name): count for name, count in amounts_of(needs).items()})
 

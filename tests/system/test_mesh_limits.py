@@ -74,6 +74,13 @@ def interrupted(position):
     return expose()
 
 @task(needs=STAGE)
+def patient(position):
+    move(position).result()
+    while not os.path.exists("go on"):
+        time.sleep(0.02)
+    return series(2)
+
+@task(needs=STAGE)
 def parks(position):
     try:
         raise OSError("no beam")
@@ -101,6 +108,7 @@ def main(case: str, position: int = 0):
         "plain": lambda: [expose() for _ in range(6)],
         "restarted": lambda: interrupted.options(retries=1)(position),
         "retried": lambda: interrupted(position),
+        "patient": lambda: patient(position),
         "parks": lambda: parks(position),
         "more": lambda: asks(needs={"stage": 2}),
         "elsewhere": lambda: asks(queue="other"),
@@ -236,3 +244,15 @@ def test_a_failed_holder_keeps_the_instrument_for_its_cleanup(stage):
 def test_a_call_that_must_not_or_cannot_borrow_is_refused(stage, case, message):
     assert finish(run := stage.submit(case)) is State.FAILED
     assert message in run.reason
+
+
+def test_a_draining_node_lets_its_holder_finish(lab, stage):
+    run = stage.submit("patient", 8)
+    eventually(lambda: stage.position == 8, "the stage has moved")
+    assert lab.client().mesh.drain(next(each.member for each in lab.client().nodes() if each.member.name == "b"))
+    lab.write("go on", "")
+    assert run.result(timeout=PATIENCE_S) == [8, 8]
+    assert lab.await_exit("b") == 0
+    lab.start("b", DEFAULT_QUEUES, 2, "--offers", "stage=1")
+    lab.await_ready("b")
+    lab.await_nodes(3)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, common_ailment
-from meshflow.protocol.resources import DURATION, amounts_of, declared, lacking, total_of
+from meshflow.protocol.resources import DURATION, amounts_of, borrows, declared, lacking, total_of
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
 
@@ -110,6 +110,9 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
     able = [each for each in members if each.id not in mismatches]
 
+    if constraints.needs and borrows(constraints.needs):  # Only the node of the lender will take the job.
+        return Match({each.id: None for each in able}, mismatches)
+
     def prefer(cost: Callable[[Member], float], mismatch: Mismatch, limit: float = math.inf) -> list[Member]:
         best = min([limit, *map(cost, able)])
         mismatches.update({each.id: mismatch for each in able if cost(each) > best})
@@ -131,7 +134,7 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
 def _unmet_requirement(constraints: Constraints, member: Member) -> Mismatch | None:
     if (constraints.queue, constraints.pool) not in map(parse_queue_option, member.queues):
         return Mismatch.QUEUE
-    if member.is_draining:
+    if member.is_draining and not borrows(constraints.needs):
         return Mismatch.DRAINING
     if constraints.needs_permanent_node and member.is_guest:
         return Mismatch.LIFETIME

@@ -148,9 +148,9 @@ class NeedsQueue:
 
     @property
     def _nodes(self) -> dict[NodeId, Member]:
-        """The members that take jobs. Each owner begins with another one."""
+        """The members that know needs. Each owner begins with another one."""
         if self._by_id is None:
-            members = [member for member in self._members if member.resources and not member.is_draining]
+            members = [member for member in self._members if member.resources]
             first = self._offset % max(1, len(members))
             self._by_id = {member.id: member for member in (*members[first:], *members[:first])}
         return self._by_id

@@ -473,7 +473,6 @@ class DagRun(TaskGraph):
     def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
         self.calls.note_restart(entry.task)
         cause = read_outcome(entry).cause
-        self.calls.note_retry(entry.task)
         if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1
         elif cause is Cause.PREEMPTED and entry.needs:

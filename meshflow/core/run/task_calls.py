@@ -179,6 +179,7 @@ class TaskCalls:
         """Any task of the run must start again."""
         if task in self.callers:
             self.callers[task].restarts += 1
+            self.changed[task] = None
 
     def note_event(self, task: int, event: str) -> None:
         """The log has this `Noted.call_event` for the call of a task."""
@@ -225,11 +226,6 @@ class TaskCalls:
         always_repeats = is_split or call.is_cleanup or spec.always or (spec.is_builtin and not spec.wait_name)
         is_kept = end.task in self._replayed or (end.facts is not None and end.facts.cause is Cause.REUSED)
         return end.state in (State.COMPLETED, State.STOPPED) and end.attempt > 0 and not (always_repeats or is_kept)
-
-    def note_retry(self, task: int) -> None:
-        """An attempt at any task has ended, and another one follows."""
-        if task in self.callers:
-            self.changed[task] = None
 
     def supersede_failed(self, task: int) -> None:
         """An attempt at a task has failed (invariant 3)."""

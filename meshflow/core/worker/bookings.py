@@ -33,6 +33,7 @@ from meshflow.protocol.resources import (
     MEMORY,
     amounts_of,
     base_name,
+    borrows,
     lacking,
     lent_by,
     to_text,
@@ -123,10 +124,6 @@ class Bookings:
             for attempt, job in self._jobs.items()
         }
 
-    def lends_any(self, attempts: Iterable[Attempt]) -> bool:
-        """Whether one of these attempts has named resources."""
-        return any(self._jobs[each].lent for each in attempts if each in self._jobs)
-
     def use_permit(self, attempt: Attempt, settle_s: float, now: float) -> float:
         """See `Permits.use`."""
         job = self._jobs.get(attempt)
@@ -149,9 +146,9 @@ class Bookings:
         self.is_active = True
 
     def clear(self) -> None:
-        """The node accepts no more jobs."""
-        self._wants.clear()
-        self._booked.clear()
+        """The node accepts no more jobs, except those that borrow from its running jobs."""
+        self._wants = {key: want for key, want in self._wants.items() if borrows(key[1])}
+        self._booked = {key: booked for key, booked in self._booked.items() if borrows(key[1])}
 
     def accept(self, owner: NodeId, attempt: Attempt, needs: str, free_slots: int, now: float) -> str:
         """A job has arrived. Returns what it gets, with its devices; empty: there is no room for it. `free_slots` does

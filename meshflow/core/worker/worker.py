@@ -55,6 +55,7 @@ from meshflow.protocol.messages import (
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
+from meshflow.protocol.resources import borrows
 from meshflow.protocol.structs import replace
 
 _MAX_CODES = 256
@@ -165,9 +166,7 @@ class Worker:
 
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
-        all its own tasks wait for other tasks, because these can run on no other node. So does a node on which such a
-        task lends a named resource."""
-        is_last = is_last or (self.is_draining and self.bookings.lends_any(self._signals.lending))
+        all its own tasks wait for other tasks, because these can run on no other node."""
         is_over = not self._held and self._signals.is_empty
         return not self._outboxes and (is_over or (is_last and len(self._held) == self._signals.lent_count))
 
@@ -191,7 +190,7 @@ class Worker:
                 continue
             self._epochs.note(attempt.run, attempt.epoch)
             codes = self._codes.find(job.payloads)
-            if self.is_draining or codes is None:
+            if (self.is_draining and not borrows(job.needs)) or codes is None:
                 for each in job.attempts:
                     self._note_returned(job, each)
                     self._report(Returned(each, lacks_code=codes is None), sender)
