@@ -214,6 +214,10 @@ class StoreUnavailable(StoreError):
     """
 
 
+class StoreFull(StoreUnavailable):
+    """The disk of the embedded store is full. Reading and removing runs still work."""
+
+
 class DataStoreKeyError(StoreError):
     """This operation is impossible for a key of the workflow document: its path leads through a list or a scalar, the
     value is not a list, or the document no longer exists. Nothing was changed."""

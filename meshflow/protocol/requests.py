@@ -381,5 +381,8 @@ Request = (
 READS = (LoadRun, ListRuns, ReadLog, GetBlob, FindFile, GetField, ReadOutput, ListNodes)
 """The requests that never write."""
 
+CLEANUP = (*READS, RemoveRun, RemoveOrphans, RemoveNodes, Sweep)
+"""The requests of `gc`, which work on a full disk."""
+
 Answer = object
 """The type that the description of each request names, or Refused if the description mentions it."""

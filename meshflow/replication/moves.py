@@ -226,7 +226,7 @@ def _write(file: TextIO, text: str) -> None:
 
 
 def _files_of(path: Path) -> list[Path]:
-    return [path.with_name(path.name + suffix) for suffix in ("", "-wal", "-shm")]
+    return [path.with_name(path.name + suffix) for suffix in ("", "-wal", "-shm", ".reserve")]
 
 
 def _remove(path: Path) -> None:

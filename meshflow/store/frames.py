@@ -10,13 +10,13 @@ from itertools import islice
 from socket import MSG_DONTWAIT, MSG_PEEK, socket
 from typing import TypeVar
 
-from meshflow.errors import StoreError, StoreRefusal, StoreUnavailable, UsageError
+from meshflow.errors import StoreError, StoreFull, StoreRefusal, StoreUnavailable, UsageError
 
 T = TypeVar("T")
 
 Frame = tuple[Sequence[int], bytes]
 
-ERRORS = (StoreUnavailable, StoreRefusal, UsageError, StoreError)
+ERRORS = (StoreFull, StoreRefusal, StoreUnavailable, UsageError, StoreError)
 """The `number` of answers with an `error` is the place of its class here."""
 
 _HEAD = struct.Struct("QQ")

@@ -15,11 +15,12 @@ from itertools import starmap
 from pathlib import Path
 from typing import Any, assert_never
 
-from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
+from meshflow.errors import PeerError, StoreError, StoreFull, StoreRefusal, StoreUnavailable
 from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.requests import (
+    CLEANUP,
     READS,
     Answer,
     Append,
@@ -58,6 +59,7 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.base import BUSY_S, Asks, perform_with_follow_ups
 from meshflow.store.document import new_section, sections_to_create
+from meshflow.store.reserve import MAX_BYTES, OPENING_BYTES, Reserve, free_bytes, is_exhausted
 from meshflow.store.rules import (
     PROGRESS,
     as_read,
@@ -72,10 +74,10 @@ from meshflow.store.rules import (
 )
 from meshflow.store.sqlite_blobs import SqliteBlobs
 from meshflow.store.sqlite_document import SqliteDocuments
-from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, Statements, connect, store_error
+from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, Statements, connect, disk_full, store_error
 from meshflow.store.sqlite_lock import WriteLock
 from meshflow.store.sqlite_removals import SqliteRemovals
-from meshflow.store.value_files import ValueFiles
+from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
 
 # The record as it was created, encoded, followed by the values that are used in searches or change later.
@@ -103,6 +105,7 @@ class SqliteStore:
         self._path = path.expanduser().absolute()
         self._busy_s = busy_s
         self._write_lock = WriteLock(self._path, busy_s)
+        self._reserve = Reserve(self._path)
         self._session: _Session | None = self._connect()
         self._inode = self._path.stat().st_ino
 
@@ -120,17 +123,47 @@ class SqliteStore:
         is_read = all(isinstance(request, READS) for ask in asks for requests in ask for request in requests)
         try:
             if is_read:
-                return self._open_session().perform("BEGIN", asks)
+                return self._open_session().read(asks)
             with self._write_lock.hold():
-                session = self._open_session()
-                answers = session.perform("BEGIN IMMEDIATE", asks)
-                session.collect()
-                return answers
+                try:
+                    return self._write(asks)
+                except StoreFull:
+                    return self._write_on_full_disk(asks)
         except BaseException as problem:
             # After any error, closing ends the transaction. The next batch begins with the current state of the file.
             self.close()
             self._raise_as_store_error(problem)
             raise
+
+    def _write(self, asks: Asks) -> list[list[Answer]]:
+        try:
+            session = self._open_session()
+            if is_exhausted(self._path) or (_is_cleanup(asks) and free_bytes(self._path) < MAX_BYTES):
+                raise disk_full(self._path)
+            answers = session.write(asks)
+        except sqlite3.Error as problem:
+            raise store_error(self._path, problem) from problem
+        self._reserve.grow(session.size_bytes)
+        if session.growth_bytes > OPENING_BYTES and not self._reserve.covers(session.growth_bytes):
+            session.checkpoint("PASSIVE")  # Another program may take the space before SQLite's own checkpoint.
+        return answers
+
+    def _write_on_full_disk(self, asks: Asks) -> list[list[Answer]]:
+        """Perform removals with the space of the reserve. Raises StoreFull for other writes."""
+        self.close()
+        try:
+            if not _is_cleanup(asks):
+                raise disk_full(self._path)
+            self._reserve.release()
+            session = self._open_session()
+            session.checkpoint()
+            session.removals.room_bytes = free_bytes(self._path)
+            answers = session.write(asks)
+            session.checkpoint()
+            return answers
+        finally:
+            self.close()
+            self._reserve.restore()
 
     def run_bytes(self, run: RunId) -> int:
         """The size of all that the removal of a workflow run would delete. Raises sqlite3.Error."""
@@ -178,14 +211,20 @@ class SqliteStore:
         if found.st_size == 0:
             raise StoreError(f"the store {self._path} was emptied by another program; restore it from a backup")
         if self._session is not None and self._log_inode() != self._session.log_inode:
-            self._session.save()
+            self._session.checkpoint()  # The log file was removed, and other processes create a new one.
             self.close()
         if self._session is None:
             self._session = self._connect()
         return self._session
 
     def _connect(self) -> "_Session":
-        return _Session(connect(self._path, self._busy_s), self._log_inode(), ValueFiles(self._path))
+        if needs_reserve := is_exhausted(self._path):
+            self._reserve.release(OPENING_BYTES)
+        try:
+            return _Session(connect(self._path, self._busy_s), self._log_inode(), self._path)
+        finally:
+            if needs_reserve:
+                self._reserve.restore()
 
     def _log_inode(self) -> int:
         """The inode of the write-ahead log; 0: there is none."""
@@ -198,26 +237,53 @@ class SqliteStore:
 class _Session(Statements):
     """Performs requests on an open connection."""
 
-    def __init__(self, connection: sqlite3.Connection, log_inode: int, files: ValueFiles) -> None:
+    def __init__(self, connection: sqlite3.Connection, log_inode: int, path: Path) -> None:
+        self._path = path
         self.log_inode = log_inode
         self._connection = connection
-        self.blobs = SqliteBlobs(connection, files)
+        self.blobs = SqliteBlobs(connection, ValueFiles(path))
+        self._page_bytes: int = self._select("PRAGMA page_size")[0][0]
+        self.size_bytes: int = self._select("PRAGMA page_count")[0][0] * self._page_bytes
+        """The size of the database after the last write."""
+        self.growth_bytes = 0
+        """If that write has enlarged the database: what the next checkpoint adds to the main file."""
+        self._has_swept = False
         self._documents = SqliteDocuments(connection)
         self.removals = SqliteRemovals(connection, self._documents)
 
     def close(self) -> None:
         self._connection.close()
 
-    def save(self) -> None:
-        """Write the committed data into the main file, because the log file was removed, and other processes create a
-        new one."""
+    def checkpoint(self, mode: str = "TRUNCATE") -> None:
+        """Write the committed data into the main file. TRUNCATE also empties the write-ahead log."""
         with suppress(sqlite3.Error):
-            self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            self._connection.execute(f"PRAGMA wal_checkpoint({mode})")
 
-    def perform(self, begin: str, asks: Asks) -> list[list[Answer]]:
-        self._connection.execute(begin)
+    def read(self, asks: Asks) -> list[list[Answer]]:
+        return self._transact(asks, is_write=False)
+
+    def write(self, asks: Asks) -> list[list[Answer]]:
+        self._has_swept = False
+        answers = self._transact(asks, is_write=True)
+        self.collect()
+        if self._has_swept and free_bytes(self._path) < RESERVED_BYTES:
+            self.checkpoint()  # Only now do the files shrink.
+        return answers
+
+    def _check_growth(self) -> None:
+        """Raises StoreFull if the main file has no room for the transaction. The write-ahead log could then never be
+        emptied, and removals would have no space."""
+        before, self.size_bytes = self.size_bytes, self._select("PRAGMA page_count")[0][0] * self._page_bytes
+        self.growth_bytes = self.size_bytes - self._path.stat().st_size if self.size_bytes > before else 0
+        if self.growth_bytes > 0 and self.growth_bytes > free_bytes(self._path):
+            raise disk_full(self._path)
+
+    def _transact(self, asks: Asks, *, is_write: bool) -> list[list[Answer]]:
+        self._connection.execute("BEGIN IMMEDIATE" if is_write else "BEGIN")
         answers = [perform_with_follow_ups(self._perform, *ask) for ask in asks]
         self._documents.write_back()
+        if is_write:
+            self._check_growth()
         self._connection.execute("COMMIT")
         self._documents.clear_cache()
         return answers
@@ -299,11 +365,15 @@ class _Session(Statements):
             case RemoveNodes(before):
                 return self._connection.execute("DELETE FROM nodes WHERE seen_at < ?", (before,)).rowcount
             case Sweep():
-                swept = self.removals.sweep()
-                self.blobs.may_have_garbage |= swept.is_done
-                return swept
+                return self._sweep()
             case _:
                 assert_never(request)
+
+    def _sweep(self) -> Answer:
+        swept = self.removals.sweep()
+        self.blobs.may_have_garbage |= swept.is_done
+        self._has_swept |= swept.is_done
+        return swept
 
     # --- runs ---
 
@@ -425,6 +495,10 @@ class _Session(Statements):
             " ON CONFLICT (node) DO UPDATE SET address = ?2, seen_at = ?3, name = ?4, reach = ?5",
             *(entry.node, entry.address, entry.seen_at, escape_surrogates(entry.name), entry.reach),
         )
+
+
+def _is_cleanup(asks: Asks) -> bool:
+    return all(isinstance(request, CLEANUP) for ask in asks for requests in ask for request in requests)
 
 
 def _row(record: RunRecord) -> list[object]:

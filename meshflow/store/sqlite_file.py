@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from meshflow.errors import PeerError, StoreError, StoreUnavailable
+from meshflow.errors import PeerError, StoreError, StoreFull, StoreUnavailable
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Reach
@@ -76,13 +76,13 @@ _MAX_WAL_BYTES = 64 * 1024 * 1024
 """The maximum size of the write-ahead log after a checkpoint. The log may become larger during a long read."""
 
 _CORRUPT = 11, 26  # SQLITE_CORRUPT, SQLITE_NOTADB
+_FULL = 13, 4874  # SQLITE_FULL, SQLITE_IOERR_SHMSIZE
 _BLOCKED = 5, 6, 15  # SQLITE_BUSY, SQLITE_LOCKED, SQLITE_PROTOCOL
 _ADVICE = {
     5: "another process has been writing to it for too long",  # SQLITE_BUSY
     6: "another process has been writing to it for too long",  # SQLITE_LOCKED
     8: "it cannot be written to; check the permissions of the file and of its folder",  # SQLITE_READONLY
     10: "the disk reports an error",  # SQLITE_IOERR
-    13: "the disk is full; make room",  # SQLITE_FULL
     14: "it cannot be opened; check that its folder exists and may be written to",  # SQLITE_CANTOPEN
 }
 
@@ -95,12 +95,21 @@ def store_error(path: Path, problem: sqlite3.Error) -> StoreError:
             f"{path} is not a usable store ({problem}); restore it from a backup, "
             f"or save what can be saved with `sqlite3 {path} .recover`, and move it away to start with an empty one"
         )
+    if getattr(problem, "sqlite_errorcode", 0) in _FULL:
+        return disk_full(path)
     if str(problem).startswith("no such table"):
         return _moved(path)
     if isinstance(problem, sqlite3.OperationalError):
         reason = f"{_ADVICE.get(code, problem)} ({problem}){describe_lock_holders(path) if code in _BLOCKED else ''}"
         return StoreUnavailable(f"the store {path} cannot be used now: {reason}")
     return StoreError(f"the store {path} refused a request: {problem}")
+
+
+def disk_full(path: Path) -> StoreFull:
+    """The error of a store whose disk is full."""
+    return StoreFull(
+        f"the store {path} cannot be used now: the disk is full; make room, or remove old runs: meshflow gc --keep 10"
+    )
 
 
 def _moved(path: Path) -> StoreUnavailable:

@@ -15,6 +15,7 @@ Kinds of entries: `all` and `output` say what must be removed; `orphan` notes th
 """
 
 import sqlite3
+import sys
 from contextlib import closing
 
 from meshflow.ids import KEYSPACE, RunId, workflow_of
@@ -29,6 +30,9 @@ _SCAN_BATCH = 1000
 
 _VACUUMED_PAGES = 2048
 """The number of pages that one sweep releases: 8 MiB, which may have to be moved."""
+
+_CHANGE_BYTES = 32 * 1024
+"""A generous estimate of what deleting one row, or moving one page, adds to the write-ahead log."""
 
 _INCREMENTAL = 2  # the answer of PRAGMA auto_vacuum
 
@@ -49,6 +53,8 @@ class SqliteRemovals(Statements):
     def __init__(self, connection: sqlite3.Connection, documents: SqliteDocuments) -> None:
         self._connection = connection
         self._documents = documents
+        self.room_bytes = sys.maxsize
+        """The disk space that one sweep may use for the write-ahead log."""
 
     def remove(self, run: RunId, ended_at: float | None) -> bool:
         """Answer RemoveRun."""
@@ -87,7 +93,8 @@ class SqliteRemovals(Statements):
     def sweep(self) -> Swept:
         """Answer Sweep."""
         row_count = size_bytes = 0
-        while row_count < SWEEP_ROWS and size_bytes < SWEEP_BYTES:
+        max_rows = self._affordable(SWEEP_ROWS)
+        while row_count < max_rows and size_bytes < SWEEP_BYTES:
             entries = self._select("SELECT run, kind FROM removals WHERE kind <> 'orphan' LIMIT 1")
             if not entries:
                 return Swept(row_count, size_bytes, row_count == 0 and self._vacuum())
@@ -96,7 +103,7 @@ class SqliteRemovals(Statements):
                 # A submission has completed after all, although its client no longer waits.
                 self._change("DELETE FROM removals WHERE run = ?", run)
                 continue
-            sizes = self._remove_part(run, kind, SWEEP_ROWS - row_count, SWEEP_BYTES - size_bytes)
+            sizes = self._remove_part(run, kind, max_rows - row_count, SWEEP_BYTES - size_bytes)
             row_count += len(sizes)
             size_bytes += sum(sizes)
             if not sizes:
@@ -111,6 +118,9 @@ class SqliteRemovals(Statements):
         return sum(self._select(each, run, _end_of(run))[0][0] or 0 for each in statements)
 
     # --- parts ---
+
+    def _affordable(self, change_count: int) -> int:
+        return max(1, min(change_count, self.room_bytes // _CHANGE_BYTES))
 
     def _mark_removed(self, run: RunId) -> None:
         self._documents.unlink(run)
@@ -149,11 +159,12 @@ class SqliteRemovals(Statements):
         if self._select("PRAGMA auto_vacuum")[0][0] != _INCREMENTAL:
             return True
         free_count: int = self._select("PRAGMA freelist_count")[0][0]
-        for _ in range(min(free_count, _VACUUMED_PAGES)):
+        max_pages = self._affordable(_VACUUMED_PAGES)
+        for _ in range(min(free_count, max_pages)):
             # The pages are released one by one. The statement returns a row for each page, and Python stops after the
             # first one, because the rows have no columns.
             self._connection.execute("PRAGMA incremental_vacuum(1)")
-        return free_count <= _VACUUMED_PAGES
+        return free_count <= max_pages
 
 
 def _end_of(run: RunId) -> str:

@@ -10,20 +10,23 @@ Invariants:
 3. Requests that this store can never accept (`UsageError`: they cannot be encoded; `TooLargeForMesh`) are answered with
    Refused, each separately, so that they do not block others.
 4. `reply` and `refuse` are called in the thread of the event loop.
+5. On a full disk, the reads and removals of clients overtake the waiting writes, so that `gc` can make room.
 """
 
 import asyncio
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from socket import socket
 
-from meshflow.errors import MeshflowError, StoreRefusal, UsageError
+from meshflow.errors import MeshflowError, StoreFull, StoreRefusal, UsageError
 from meshflow.event_log import log_problem
 from meshflow.protocol.records import Claimed
 from meshflow.protocol.requests import (
+    CLEANUP,
     READS,
     Answer,
     Append,
@@ -64,6 +67,10 @@ class _Submission(Struct):
     refuse: Refuse | None
     then: Sequence[Request] = ()
     """See `effects.Ask`."""
+
+    @property
+    def may_overtake(self) -> bool:
+        return self.refuse is not None and all(isinstance(each, CLEANUP) for each in (*self.requests, *self.then))
 
 
 def _is_needed(request: Request) -> bool:
@@ -108,6 +115,7 @@ class StoreThread:
         """Whether the thread waits for work, so that the loop may use the store."""
         self._store: Store | None = None
         self._last_refusal = ""
+        self._is_full = False
         self._thread = threading.Thread(target=self._run, name="meshflow-store", daemon=True)
         self._thread.start()
 
@@ -155,12 +163,28 @@ class StoreThread:
                 continue
             self._requeue(unanswered, problem)
             del unanswered
-            with self._has_work:
-                if not self._is_closing:
-                    self._has_work.wait(pause_s)
+            self._pause(pause_s)
             pause_s = min(2 * pause_s, _MAX_PAUSE_S)
         if self._store is not None:
             self._store.close()
+
+    def _pause(self, pause_s: float) -> None:
+        """Wait before the next try. On a full disk, serve the requests that may overtake meanwhile."""
+        until = time.monotonic() + pause_s
+        while (rest_s := until - time.monotonic()) > 0:
+            with self._has_work:
+                if not self._is_closing and not (self._is_full and any(each.may_overtake for each in self._queue)):
+                    self._has_work.wait(rest_s)
+                if self._is_closing or not self._is_full:
+                    return
+                overtaking = [each for each in self._queue if each.may_overtake]
+                self._queue = deque(each for each in self._queue if not each.may_overtake)
+            for each in overtaking:
+                try:
+                    self._store = self._store or self._open_store()
+                    self._call(partial(each.reply, _answers(self._store, [each])[0]))
+                except Exception as problem:  # As in `_commit`.
+                    self._call(partial(self._refuse, [each], str(problem)))
 
     def _next_group(self) -> list[_Submission] | None:
         with self._has_work:
@@ -179,6 +203,7 @@ class StoreThread:
 
     def _commit(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
         """Perform a group of requests. Returns the ones without an answer, and the reason."""
+        self._is_full = False
         try:
             if self._finish is None and (version := self._version()) != self._opened_version:
                 self._opened_version, outdated, self._store = version, self._store, None
@@ -196,6 +221,7 @@ class StoreThread:
                 log_problem(f"a request to the store was given up: {problem}")
             answers = [[Refused(str(problem))] * len(group[0].requests)]
         except MeshflowError as problem:
+            self._is_full = isinstance(problem, StoreFull)
             return group, str(problem)
         except Exception as problem:  # Any error: without this thread, the node would wait forever.
             return group, f"{type(problem).__name__}: {problem}"
@@ -210,11 +236,13 @@ class StoreThread:
         return [], ""
 
     def _requeue(self, group: list[_Submission], problem: str) -> None:
-        refused = [submission for submission in group if submission.refuse is not None]
+        def stays(submission: _Submission) -> bool:
+            return submission.refuse is None or (self._is_full and submission.may_overtake)
+
         with self._has_work:
-            self._queue.extendleft(reversed([submission for submission in group if submission.refuse is None]))
-            refused += [submission for submission in self._queue if submission.refuse is not None]
-            self._queue = deque(submission for submission in self._queue if submission.refuse is None)
+            waiting = [*group, *self._queue]
+            refused = [submission for submission in waiting if not stays(submission)]
+            self._queue = deque(filter(stays, waiting))
             if self._is_closing:
                 self._queue.clear()
         self._call(partial(self._refuse, refused, problem))

@@ -48,6 +48,7 @@ def test_store_files_and_new_folders_are_private_to_owner(tmp_path: Path) -> Non
         "deep": 0o700,
         "store.sqlite": 0o600,
         "store.sqlite-wal": 0o600,
+        "store.sqlite.reserve": 0o600,
         "store.sqlite-shm": 0o600,
         "store.sqlite.lock": 0o600,
         "store.sqlite.host": 0o600,
