@@ -87,7 +87,7 @@ def install(settings: Mapping[str, Any], level: int = logging.INFO, form: str = 
             os.umask(before)
         return
     stream = _RotatingStream(path) if path else logging.StreamHandler()
-    logging.basicConfig(level=level, format=_LINE, datefmt="%H:%M:%S", handlers=[stream])
+    logging.basicConfig(level=level, format=_LINE, datefmt="%Y-%m-%d %H:%M:%S", handlers=[stream])
     if form == "json":
         for handler in logging.getLogger().handlers:
             handler.setFormatter(JsonFormatter())

@@ -16,6 +16,7 @@ from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from meshflow.node.serve import NodeOptions
+    from meshflow.protocol.client_messages import Incident, NodeStatus
     from meshflow.queue.models import WorkerStats
     from meshflow.views.nodes import NodeReport
 
@@ -144,6 +145,12 @@ def worker_stats(report: "NodeReport", mesh: str) -> "WorkerStats":
     )
 
 
+def _diagnose(statuses: "Sequence[NodeStatus]") -> "list[Incident]":
+    from meshflow.views.health import incidents  # Only the node that sends notifications needs the views.
+
+    return incidents(statuses)
+
+
 def node_options(config: Config, **given: Any) -> "NodeOptions":
     """The options of a node that is started here. Those in `given` take precedence over the configuration, unless they
     are None or empty."""
@@ -213,7 +220,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     if lifetime_s is not None:
         options |= {"queues": _guest_queues(given.pop("queues", ()) or node.queues), "keeps_replica": False}
     options.update({key: value for key, value in given.items() if value not in (None, "", ())})
-    return NodeOptions(**options)
+    return NodeOptions(**options, diagnose=_diagnose)
 
 
 def _guest_queues(queues: Sequence[str]) -> tuple[str, ...]:

@@ -48,9 +48,10 @@ def private_client(mesh: "PrivateMesh", config: "Config", timeout_s: float | Non
     connection.on_silence = on_silence
     client = Client(config, mesh=connection)
     notify = config.settings.notify
-    if notify.command or notify.webhook or notify.email:
+    when = [event for event in notify.when if event != "trouble"]
+    if when and (notify.command or notify.webhook or notify.email):
         length = notify.longer_than or None
-        client.on(notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length)
+        client.on(when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length)
     return client
 
 

@@ -81,6 +81,10 @@ def start_alert(
     for name in ("command", "webhook", "smtp", "sender"):
         if not isinstance(getattr(notices, name), str):
             raise UsageError(f"{name!r} is a {type(getattr(notices, name)).__name__}; expected a text")
+    if "trouble" in notices.when:
+        raise UsageError(
+            "on() is only for runs; the nodes report 'trouble' to the recipients in their setting 'notify'"
+        )
     has_length = notices.longer_than_s is not None
     for _, text in problems(notices.when, has_length, notices.webhook, notices.email, notices.smtp):
         raise UsageError(text)

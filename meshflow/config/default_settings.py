@@ -52,8 +52,8 @@ history:                    # what `meshflow run` keeps; the oldest goes first, 
   runs: 200                 # 0: no limit
   size: 5GB                 # of these runs, and of the results that they have cached
 
-notify:                     # who is told about runs; by default nobody
-  when: [failed]            # failed, completed, stopped, aborted, cancelled, ended (all of these), waiting
+notify:                     # who is told about runs and the mesh; by default nobody
+  when: [failed, trouble]   # failed, completed, stopped, aborted, cancelled, ended (all of these), waiting, trouble
   longer_than: ''           # 10m: with `waiting`, how long a run may wait
   command: ''               # for the shell; it gets the notice as JSON on its standard input
   webhook: ''               # address to which the notice is posted as JSON

@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from meshflow.config.redaction import redact
 
-WHEN = ("failed", "completed", "stopped", "aborted", "cancelled", "ended", "waiting")
+WHEN = ("failed", "completed", "stopped", "aborted", "cancelled", "ended", "trouble", "waiting")
 
 _WITH_TLS = ("smtps", "smtp+starttls")
 _FORMS = "smtps://user@host or smtp+starttls://user@host"

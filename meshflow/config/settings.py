@@ -195,8 +195,8 @@ class HistorySettings(Struct):
 class NotifySettings(Struct):
     """Notices about runs that end or wait, from the nodes of this host."""
 
-    when: _Words = ("failed",)
-    """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them; `waiting`."""
+    when: _Words = ("failed", "trouble")
+    """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them; `waiting`; `trouble`."""
     command: str = ""
     """A command for the shell; it gets the message as JSON on its standard input."""
     webhook: str = ""

@@ -9,7 +9,7 @@ import random
 from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from meshflow.core.lifetime import Lifetime
 from meshflow.core.limits.mesh_limits import LimitPurpose, MeshLimits
@@ -45,8 +45,10 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, B
 from meshflow.protocol.catalog import LIMITS
 from meshflow.protocol.client_messages import (
     AskStatus,
+    DiskSpace,
     Drain,
     Draining,
+    Health,
     NodeStatus,
     StoreAnswers,
     StoreAsk,
@@ -102,6 +104,9 @@ from meshflow.protocol.requests import CreateRun, LoadRun
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace
 
+if TYPE_CHECKING:
+    from meshflow.core.mesh_health import MeshHealth
+
 _REFUSED_S = 600.0
 """For this time the status names a refused node, unless its host has started a new one."""
 
@@ -133,8 +138,11 @@ class Node:
         self.folder_waits: tuple[tuple[Attempt, str], ...] = ()
         self.builds: tuple[tuple[Attempt, str], ...] = ()
         self.replicas: tuple[Replica, ...] = ()
+        self.disks: tuple[DiskSpace, ...] = ()
         self.replica_problem = ""
         """As in `NodeStatus`, according to the shell."""
+        self.health: MeshHealth | None = None
+        """The shell sets and polls this machine. None: the node belongs to one program."""
         self._refused: dict[str, tuple[Member, float]] = {}
         """By host, the last outdated node, and when it came."""
         self._asks = PendingAsks()
@@ -161,6 +169,7 @@ class Node:
         names, pulses = self._runs.names, self._runs.pulses
         self._registry = NodeRegistry(self._asks, self.membership, names, pulses, settings.register_s, now)
         self._standing = Standing(self.membership, self._registry, self._runs, now)
+        self.hindrances = self._standing.hindrances
         self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
         self._limits = MeshLimits(self.membership, self._asks, self.bookings.permits, pulses.has_ended, now)
         self.timers = Timers(self.membership, self._upkeep, self.inventory, self._limits)
@@ -261,6 +270,8 @@ class Node:
             waiting_for_permanent=self._runs.dispatcher.waiting_for_permanent,
             waits=self._runs.waits,
             progress=self.progress,
+            disks=self.disks,
+            lost=None if self.health is None else self.health.lost,
         )
 
     # --- input ---
@@ -376,6 +387,8 @@ class Node:
                 return [Send(sender, replace(self.status_at(now, number), demand=self._runs.demand))]
             case AskStatus(number=number):
                 return [Send(sender, self.status_at(now, number))]
+            case Health() if self.health is not None:
+                return [*self.health.handle(sender, message)]
             case Drain(number=number):
                 return [Send(sender, Draining(number)), *self.drain(now)]
             case _:
@@ -612,6 +625,8 @@ class Node:
                 case MemberDied(member=member) | MemberLeft(member=member):
                     self._worker.owner_gone(member.id, now)
                     self._watchers.forget(member.id)
+                    if self.health is not None and member.status is Status.DEAD:
+                        self.health.died(member, self.wall.at(now))
                     has_cut = member.is_guest and member.status is Status.LEFT
                     if member.id not in spared:
                         result += self._runs.node_gone(member.id, now, member if has_cut else None)

@@ -12,6 +12,7 @@ from meshflow.core.reasons import WAITING_FOR_CALLS, Node, Reason, Run, Task, of
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.client_messages import Incident
 from meshflow.protocol.outcome_adapter import read_run_reason
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Pickled
@@ -21,6 +22,9 @@ ENDED = "ended"
 """This value in `when` means all final states."""
 
 WAITING = "waiting"
+
+TROUBLE, RESOLVED = "trouble", "resolved"
+"""The states of notices about the mesh itself. `trouble` in `when` means both."""
 
 _TEXT_CHARS = 900
 """With its escapes, it fits the 2,000 characters of Discord."""
@@ -32,14 +36,14 @@ _UNITS_S = (("d", 86400), ("h", 3600), ("min", 60))
 
 
 class Notice(Struct):
-    """A message about a run. Commands and webhooks get its fields as JSON."""
+    """A message about a run, or about a problem of the mesh. Commands and webhooks get its fields as JSON."""
 
     text: str
     """One line. Chat services display this field."""
     run: RunId
     workflow: str
     state: str
-    """The final state of the run, or `waiting`."""
+    """The final state of the run, or `waiting`. For the mesh: `trouble` or `resolved`, and `run` is empty."""
     reason: str
     host: str = ""
     """The host that has sent the notice."""
@@ -66,6 +70,15 @@ def end_notice(
     outcome, redacted = read_run_reason(State(state), reason), _redact(arguments or {})
     text = _format_line(f"{workflow} {state}", redacted, hide_passwords(outcome.summary))
     return Notice(text, run, workflow, state, hide_passwords(outcome.text), arguments=redacted)
+
+
+def incident_notice(incident: Incident, *, is_dismissed: bool = False) -> Notice:
+    """The notice that a problem of the mesh has begun or ended."""
+    state, fix = (TROUBLE, incident.fix) if incident.is_open else (RESOLVED, "")
+    reason = hide_passwords(incident.text)
+    text = _format_line("dismissed" if is_dismissed and not incident.is_open else state, {}, reason)
+    since = datetime.fromtimestamp(incident.began_at, UTC).isoformat(timespec="seconds")
+    return Notice(text, RunId(""), "", state, reason, "", incident.code, since, fix)
 
 
 def _redact(value: Any) -> Any:

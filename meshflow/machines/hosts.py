@@ -20,7 +20,7 @@ from meshflow.environments.packages import builds
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages, roster, succession
+from meshflow.machines import environment, node_process, packages, roster, succession, user_service
 from meshflow.machines.kept_node import changed, option_value, start_node
 from meshflow.machines.local_node import (
     LocalNode,
@@ -368,7 +368,7 @@ class _Host:
 
     def _start_node(self, local: LocalNode, words: Sequence[str]) -> str:
         python = self._python or self._install()
-        if self._session.call(node_process.kills_at_logout):
+        if self._session.call(node_process.kills_at_logout) and not self._session.call(user_service.is_available):
             self._notify(
                 f"warning: {self._name} ends the processes of users who log out (KillUserProcesses), so its node may "
                 "end with this command; run it there as a service: meshflow deploy systemd"

@@ -1,6 +1,6 @@
 """A node that outlives the command that starts it. All that belongs to it is in one folder below the state folder:
 
-    up/nodes/<name>/process.json   the process, all that is needed to start it again, and its successor
+    up/nodes/<name>/process.json   the process, all that is needed to start it again, its supervisor and successor
     up/nodes/<name>/node.log       and node.log.1 (`logger.py`)
     up/nodes/<name>/mesh.key       on hosts that were added from another
     up/nodes/<name>/environment/   after `up --install`
@@ -27,9 +27,10 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 from urllib.parse import urlsplit
 
+from meshflow.machines.user_service import start_service
 from meshflow.network.remote_host import (
     is_running,
     nodes,
@@ -41,6 +42,7 @@ from meshflow.network.remote_host import (
 )
 
 LOG_VARIABLE = "_MESHFLOW_LOG"
+SUPERVISOR_VARIABLE = "_MESHFLOW_SUPERVISOR"
 SUCCESSION_VARIABLE = "_MESHFLOW_SUCCEEDS"
 """In JSON: the process id of the node before and its start time, its port, and the addresses of other members."""
 
@@ -193,19 +195,24 @@ def start(folder: str, mesh: str, command: list[str], note: dict[str, Any], peer
             variables = {**_environment(earlier.get("environment", {})), **note.get("variables", {})}
             kept = earlier.get("working_folder", "")
             cwd = kept if os.path.isdir(kept) and os.access(kept, os.X_OK) else os.getcwd()
-            order = json.dumps([0, "", _free_port(earlier.get("address", "")), peers])
-            pid = detach(folder, command, {**variables, SUCCESSION_VARIABLE: order}, cwd)
-            process = {**note, **surroundings(variables, cwd), "pid": pid, "born": start_time(pid), "address": ""}
+            order = restart_order(earlier, peers)
+            started = detach(folder, command, {**variables, SUCCESSION_VARIABLE: order}, cwd, restarts=True)
+            process = {**note, **surroundings(variables, cwd), **started, "address": ""}
             process.update(host=socket.gethostname(), temporary=os.path.abspath(os.environ.get("TMPDIR") or "/tmp"))
             note_process(folder, process)
         try:
-            process["address"] = process["address"] or _await_address(folder, mesh, process["pid"])
+            process["address"] = process["address"] or await_address(folder, mesh, process["pid"])
         except RuntimeError:
             stop(folder)
             note_process(folder, earlier or process)
             raise
         note_process(folder, process)
     return str(process["address"])
+
+
+def restart_order(earlier: dict[str, Any], peers: list[str]) -> str:
+    """The `SUCCESSION_VARIABLE` for a node in the place of one that has ended."""
+    return json.dumps([0, "", _free_port(earlier.get("address", "")), peers])
 
 
 def surroundings(variables: dict[str, str], cwd: str) -> dict[str, Any]:
@@ -232,18 +239,71 @@ def _open_private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def detach(folder: str, command: list[str], variables: dict[str, str], cwd: str | None) -> int:
-    """Start a node with the log of this folder, in a session of its own. Returns its process id."""
-    with open(Path(folder, "node.log"), "a", opener=_open_private) as log:
+def open_log(folder: str) -> TextIO:
+    """The log of this folder, for appending."""
+    return open(Path(folder, "node.log"), "a", opener=_open_private)
+
+
+def identity(pid: int) -> dict[str, Any]:
+    """A process, as `is_running` takes it."""
+    return {"pid": pid, "born": start_time(pid)}
+
+
+def spawn(folder: str, command: list[str], variables: dict[str, str], cwd: str) -> subprocess.Popen[bytes]:
+    """Start a node with the log of this folder, in a session of its own."""
+    with open_log(folder) as log:
         variables, nothing = {**variables, LOG_VARIABLE: log.name}, subprocess.DEVNULL
-        node = subprocess.Popen(
+        return subprocess.Popen(
             command, stdin=nothing, stdout=log, stderr=log, env=variables, cwd=cwd, start_new_session=True
         )
+
+
+def detach(folder: str, command: list[str], variables: dict[str, str], cwd: str, restarts: bool) -> dict[str, Any]:
+    """Start a node that outlives this process. Returns its `identity`, with that of its `supervisor` if it `restarts`
+    after a crash (`node_supervisor.py`). A node with a lifetime, or of MeshFlow 0.3.0, gets no supervisor."""
+    if restarts and "-m" in command and "--lifetime" not in command:
+        supervisor = [*command[: command.index("-m")], "-m", "meshflow.machines.node_supervisor"]
+        launch = {"folder": folder, "command": command, "variables": variables, "cwd": cwd}
+        process = start_service(supervisor, launch) or _start_supervisor(supervisor, launch)
+        if process:
+            return process
+    node = spawn(folder, command, variables, cwd)
     threading.Thread(target=node.wait, daemon=True).start()
-    return node.pid
+    return {**identity(node.pid), "supervisor": {}}
 
 
-def _await_address(folder: str, mesh: str, pid: int) -> str:
+def _start_supervisor(command: list[str], launch: dict[str, Any]) -> dict[str, Any]:
+    pipe, variables, cwd = subprocess.PIPE, launch["variables"], launch["cwd"]
+    supervisor = subprocess.Popen(
+        command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, env=variables, cwd=cwd, start_new_session=True
+    )
+    threading.Thread(target=supervisor.wait, daemon=True).start()
+    assert supervisor.stdin is not None
+    assert supervisor.stdout is not None
+    with suppress(BrokenPipeError), supervisor.stdin:
+        supervisor.stdin.write(json.dumps(launch).encode())
+    with supervisor.stdout:
+        for line in supervisor.stdout:
+            with suppress(ValueError, TypeError):  # The command may be a script that prints other lines.
+                return dict(json.loads(line))
+    return {}
+
+
+def end_restarts(folder: str) -> None:
+    """Tell the supervisors of the node and of its successor to start no further node."""
+    with ExitStack() as opened:
+        if noted(folder):
+            with suppress(OSError):  # The disk may be read-only.
+                opened.enter_context(locked(folder))
+        process = noted(folder)
+        for supervisor in (each.get("supervisor", {}) for each in (process, process.get("successor", {}))):
+            if is_running(supervisor):
+                with suppress(ProcessLookupError):
+                    os.kill(supervisor["pid"], signal.SIGUSR1)
+
+
+def await_address(folder: str, mesh: str, pid: int) -> str:
+    """The address of a starting node. Raises RuntimeError if the node does not start."""
     give_up_at = time.monotonic() + _START_S
     while running(folder) and time.monotonic() < give_up_at:
         for entry in nodes(mesh):
@@ -303,6 +363,8 @@ def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = F
         for path in filter(os.path.exists, (state / "mesh.key", key_note(mesh))):
             os.unlink(path)
     if (was_there or is_last) and not nodes(mesh):
+        with suppress(FileNotFoundError):
+            (state / "health").unlink()
         for runtime in (each for each in runtime_folders(mesh) if not _has_other_hosts(each)):
             shutil.rmtree(runtime, ignore_errors=True)
             rest = [*runtime.parent.glob("*")]

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, roster, succession
+from meshflow.machines import environment, node_process, roster, succession, user_service
 from meshflow.network.ssh import SshSession
 
 _logins = threading.Semaphore(10)
@@ -16,7 +16,7 @@ _logins = threading.Semaphore(10)
 def open_session(host: str, python: str = "", *, may_ask: bool = True) -> SshSession:
     """A session that can call `environment`, `node_process`, `roster` and `succession`. Raises as `SshSession`."""
     with _logins:
-        modules = (installer, environment, node_process, roster, succession)
+        modules = (installer, environment, user_service, node_process, roster, succession)
         return SshSession(host, modules, (python, sys.executable), may_ask=may_ask)
 
 

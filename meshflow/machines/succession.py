@@ -30,12 +30,12 @@ from meshflow.machines.node_process import (
     running,
     surroundings,
 )
+from meshflow.machines.user_service import JOB_VARIABLES
 from meshflow.network.remote_host import start_time, state_folder
 
 INSTALLED = "installed-"
 """The beginning of the folders with an environment that was made while a node used the one before."""
 
-_JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
 _GROUP_INDEX, _FOREGROUND_INDEX = 2, 5
 """The positions in /proc/<pid>/stat, after the name of the program."""
 _VERSION = "import meshflow.machines.succession, meshflow.version as v; print(v.__version__, 'build', v.BUILD)"
@@ -76,7 +76,7 @@ def _obstacle(pid: int, words: list[str], variables: dict[str, str]) -> str:
     fields = Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(")")[2].split()
     if "INVOCATION_ID" in variables and os.getsid(pid) == pid:
         return "it is a service of systemd; restart that with systemctl, which drains it too"
-    if any(each in variables for each in _JOB_VARIABLES):
+    if any(each in variables for each in JOB_VARIABLES):
         return "its batch job would end with it; stop it, and submit that job again"
     if pid == 1:
         return "its container would end with it; start the container anew"
@@ -109,8 +109,7 @@ def start_successor(launch: dict[str, Any], pid: int, port: int, seeds: list[str
         if not _has_successor(folder):
             variables = {**launch["variables"], SUCCESSION_VARIABLE: json.dumps([pid, born, port, seeds])}
             command = [*launch["python"], "-m", "meshflow", *launch["words"]]
-            new = detach(folder, command, variables, launch["working_folder"])
-            process["successor"] = {"pid": new, "born": start_time(new)}
+            process["successor"] = detach(folder, command, variables, launch["working_folder"], "options" in process)
             if "options" in process:  # `up` has started the node, and starts it again as its successor.
                 kept = surroundings(variables, launch["working_folder"])
                 process["successor"].update(kept, python=command[0], words=launch["words"][1:])

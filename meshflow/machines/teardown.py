@@ -73,13 +73,22 @@ class Teardown:
             return outcomes | self.leave()
         if gone := [*(before.keys() - roster.read(self._mesh).keys())]:
             spread_roster(self._mesh, other_hosts(self._mesh), gone)
+            self._dismiss([address for name in gone for address in before[name]["addresses"]])
         return outcomes
+
+    def _dismiss(self, addresses: Sequence[str]) -> None:
+        """A node that had died before its host left the mesh is no longer missed."""
+        with suppress(MeshflowError), closing(open_mesh(self._config.settings)) as mesh:
+            if lost := [each for each in mesh.lost() if set(each.addresses) & set(addresses)]:
+                mesh.dismiss(lost)
 
     def leave(self) -> Outcomes:
         """Let this host leave the mesh, which goes on."""
         self._check_store_stays(self._folder, operator.call)
         was_running = self._stop_local()
         if others := other_hosts(self._mesh):
+            if not was_running:
+                self._dismiss([node_process.noted(self._folder).get("address", "")])
             spread_roster(self._mesh, others, [self._name])
             self._notify(
                 f"the mesh goes on with {', '.join(others)}; to stop all of it, type on one: meshflow down --all"
@@ -170,6 +179,7 @@ class Teardown:
 
     def _stop(self, host: str, folder: str, call: Callable[..., Any]) -> bool:
         """`call` runs a function on the host. Returns whether the node was running."""
+        call(node_process.end_restarts, folder)
         call(succession.end_successor, folder)
         process = call(node_process.running, folder)
         if process is None:

@@ -132,6 +132,8 @@ class NodeLoop:
         self.stopped = asyncio.Event()
         """Set when the node has drained, or when its time is over."""
         self.pollers = [self.keys.poll]
+        self.on_drain: Callable[[], None] | None = None
+        """Called once, when the node begins to drain."""
         self.on_run_end: Callable[[RunFinished], None] = lambda _: None
         """Called with the end of each workflow run that this node has managed."""
         self.on_open_runs: Callable[[Sequence[RunRecord]], None] | None = None
@@ -192,6 +194,10 @@ class NodeLoop:
     def contact(self, addresses: Sequence[str]) -> None:
         """Join the nodes at these addresses, unless they are members."""
         self._perform(self.node.membership.contact(addresses))
+
+    def send(self, messages: Sequence[Send]) -> None:
+        """Send the messages of a poller."""
+        self._perform(messages)
 
     def watch_resources(self, share: Share) -> None:
         """Follow the changes of the node's share, and the memory of its tasks. To be called once a second."""
@@ -266,6 +272,9 @@ class NodeLoop:
                 poll()
         self._perform(self.node.flush(now))
         self._sleep(now)
+        if self.on_drain is not None and self.node.is_draining:
+            self.on_drain()
+            self.on_drain = None
         is_drained = self.node.is_drained and not self._files.connection_count
         if (is_drained and not self.stopped.is_set() and self._storage.is_safe) or self.node.is_cut:
             self.stopped.set()

@@ -50,8 +50,10 @@ def _mail(notice: Notice, sender: str, recipients: Sequence[str]) -> EmailMessag
     domain = parseaddr(sender)[1].partition("@")[2]
     mail["Message-ID"] = make_msgid(domain=domain if domain and domain.isascii() else "localhost")
     mail["Auto-Submitted"] = "auto-generated"
-    commands = "\n".join(filter(None, (f"meshflow explain {notice.run}", notice.fix)))
-    parts = (notice.reason or notice.text, label_of(notice.arguments, _ARGUMENTS_CHARS), commands)
+    commands = "\n".join(
+        filter(None, (f"meshflow explain {notice.run}" if notice.run else "meshflow status", notice.fix))
+    )
+    parts = ((notice.run and notice.reason) or notice.text, label_of(notice.arguments, _ARGUMENTS_CHARS), commands)
     text = "\n\n".join(filter(None, parts)).replace("\0", "")
     mail.set_content(f"{text}\n".encode(errors="backslashreplace").decode())
     return mail

@@ -35,6 +35,7 @@ class Monitoring:
         self._longer_than_s = notices.longer_than_s
         self._check_at = 0.0
         self._notifier = Notifier(notices)
+        self.notify = self._notifier.send
         self._has_recipients = notices.has_recipients
 
         def setup() -> MonitorSetup:

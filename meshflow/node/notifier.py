@@ -22,9 +22,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
 from itertools import count
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
-from meshflow.core.notices import ENDED, WAITING, Notice, end_notice
+from meshflow.core.notices import ENDED, RESOLVED, TROUBLE, WAITING, Notice, end_notice
 from meshflow.core.reasons import format_names
 from meshflow.node.refusal import Refusal
 from meshflow.passwords import hide_passwords
@@ -45,7 +45,7 @@ class Notices(Struct):
 
     when: tuple[str, ...] = ("failed",)
     """The states of runs that cause a notice: `failed`, `completed`, `stopped`, `aborted`, `cancelled`, or `ended` for
-    all of these; `waiting`."""
+    all of these; `waiting`; `trouble` for problems of the mesh."""
     command: str = ""
     """A command for the shell. It gets the notice as a line of JSON on its standard input."""
     webhook: str = ""
@@ -91,7 +91,8 @@ class Notifier:
 
     def send(self, notice: Notice) -> None:
         """Send a notice, if its state was asked for."""
-        if notice.state in self._when or (ENDED in self._when and notice.state != WAITING):
+        event = TROUBLE if notice.state == RESOLVED else notice.state
+        if event in self._when or (ENDED in self._when and event not in (WAITING, TROUBLE)):
             notice = replace(notice, host=socket.gethostname())
             for channel in self._channels:
                 channel.add(notice)
@@ -161,8 +162,8 @@ class _Channel:
                 heapq.heappush(self._waiting, _Delivery(time.monotonic(), next(self._numbers), 0, notice, self._send))
                 self._changed.notify()
             elif self._is_full and not was_full:
-                text = "too many notices wait for %s, so none is sent for run %s and those that follow"
-                self._log.warning(text, self._name, notice.run)
+                text = "too many notices wait for %s, so none is sent for %s and those that follow"
+                self._log.warning(text, self._name, _topic(notice))
 
     def expedite(self) -> None:
         with self._changed:
@@ -175,7 +176,8 @@ class _Channel:
             return
         self._thread.join(max(0.0, until - time.monotonic()))
         if lost := self.drop():
-            runs, error = format_names([notice.run for notice in lost]), self._last_error and f": {self._last_error}"
+            runs = format_names([notice.run or notice.code for notice in lost])
+            error = self._last_error and f": {self._last_error}"
             self._log.warning("%s has not told of %s in time%s", self._name, runs, error)
 
     def drop(self) -> list[Notice]:
@@ -209,7 +211,7 @@ class _Channel:
             self._current = None
         if is_last or (refusal.is_permanent and not delivery.failures):
             more = "" if is_last else ", and is tried again"
-            self._log.warning("%s that tells of run %s has failed%s: %s", self._name, delivery.notice.run, more, error)
+            self._log.warning("%s that tells of %s has failed%s: %s", self._name, _topic(delivery.notice), more, error)
 
     def _take(self) -> _Delivery | None:
         """Wait for the next try; None at the end."""
@@ -228,10 +230,21 @@ class _Channel:
             return delivery
 
 
+def _topic(notice: Notice) -> str:
+    return f"run {notice.run}" if notice.run else notice.code
+
+
+def _error_file() -> IO[bytes]:
+    try:
+        return tempfile.TemporaryFile()
+    except OSError:  # The notice may be about this very disk.
+        return open(os.devnull, "w+b")
+
+
 def _run(command: str, notice: Notice) -> None:
     # With a pipe for the errors, this would wait for programs that the command leaves running.
     with (
-        tempfile.TemporaryFile() as errors,
+        _error_file() as errors,
         subprocess.Popen(
             command,
             shell=True,

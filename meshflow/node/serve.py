@@ -26,6 +26,7 @@ from meshflow.core.lifetime import IDLE_S
 from meshflow.core.membership.membership_settings import PRESETS
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
+from meshflow.core.notices import TROUBLE
 from meshflow.core.upkeep.retention import RetentionSettings
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.errors import MeshflowError, PeerError, UsageError
@@ -67,6 +68,7 @@ from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
 
 if TYPE_CHECKING:
+    from meshflow.core.mesh_health import Diagnose
     from meshflow.protocol.pools import Pool
 
 _LOG = logging.getLogger("meshflow.node")
@@ -147,6 +149,8 @@ class NodeOptions(Struct):
     """These two are those of the node that this one replaces. The port is used unless `bind` names one."""
     given_store: GivenStore | None = None
     """The store for runs. The keys of the keyspace stay in that of `store_url`."""
+    diagnose: "Diagnose | None" = None
+    """Finds the problems of the mesh, as `status` does. None: the node does not watch the health of its mesh."""
 
 
 def serve(options: NodeOptions) -> int:
@@ -251,7 +255,9 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     side_processes = SideProcesses(options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_schedules, shell.on_pools = side_processes.update_watches, partial(_follow_pools, shell, side_processes)
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
+    shell.on_drain = partial(_release_supervisor, os.environ.pop("_MESHFLOW_SUPERVISOR", ""))
     try:
+        _watch_health(options, shell, locator, monitoring, opened)
         shell.start(
             [seed for seed in dict.fromkeys((*seeds, *options.former_peers)) if seed != member.address], member.slots
         )
@@ -272,6 +278,31 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         shelf.close()
         spool.close()
         monitoring.close(_NOTIFY_GRACE_S)
+
+
+def _watch_health(
+    options: NodeOptions, shell: NodeLoop, locator: StoreLocator, monitoring: Monitoring, opened: ExitStack
+) -> None:
+    if options.diagnose is None:
+        return
+    from meshflow.node.health import HealthService
+
+    state = state_path(options.mesh, os.environ)
+    folders = partial(_written_folders, state, locator)
+    health = HealthService(shell.node, options.diagnose, state / "health", folders, monitoring.notify)
+    opened.callback(health.close)
+    shell.pollers.append(lambda: shell.send(health.poll()))
+
+
+def _release_supervisor(pid: str) -> None:
+    """A node that was told to leave is not restarted, even if it is killed (`machines/node_supervisor.py`)."""
+    if str(os.getppid()) == pid:
+        os.kill(int(pid), signal.SIGUSR1)
+
+
+def _written_folders(state: Path, locator: StoreLocator) -> list[Path]:
+    files = locator.value_files()
+    return [state, *([files.folder.parent] if files else []), Path(os.environ.get("TMPDIR") or "/tmp"), Path()]
 
 
 def _bind_address(options: NodeOptions) -> Address:
@@ -371,6 +402,7 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
         build=BUILD,
         resources=resources,
         software=installed().digest,
+        notifies=options.notices.has_recipients and TROUBLE in options.notices.when,
     )
 
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from meshflow.ids import RunId
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Batch
@@ -114,6 +114,15 @@ class Hindrance(NamedTuple):
     detail: str
 
 
+class DiskSpace(Struct, tag=206):
+    """A file system that a node writes to."""
+
+    mount: str
+    free_bytes: int
+    total_bytes: int
+    is_low: bool
+
+
 class NodeStatus(Struct, tag=24):
     """The current state of a node, for users and tools."""
 
@@ -162,6 +171,62 @@ class NodeStatus(Struct, tag=24):
     """Those of `running` that wait for the host that serves their folder, each with the folder and that host."""
     progress: tuple[tuple[Attempt, float, float], ...] = ()
     """Those of `running` that have called `context.progress`, each with done and total (0: unknown)."""
+    disks: tuple[DiskSpace, ...] = ()
+    lost: tuple[Member, ...] | None = None
+    """The nodes that have died, and are neither back nor dismissed. None: this node keeps no such list."""
+
+
+class Loss(Struct, tag=207):
+    """The unexpected death of a node."""
+
+    member: Member
+    siblings: tuple[NodeId, ...]
+    """Similar nodes that were already running, and so do not replace the lost node."""
+    version: int
+    is_open: bool
+    began_at: float
+    successor: NodeId | None = None
+    is_dismissed: bool = False
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """Identifies the entry."""
+        return (self.member.id,)
+
+
+class Incident(Struct, tag=208):
+    """A problem that people are notified of. The first five fields are those of `views.nodes.Problem`."""
+
+    code: str
+    subject: str
+    place: str
+    text: str
+    fix: str
+    version: int = 0
+    is_open: bool = True
+    began_at: float = 0.0
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """Identifies the problem, whose text may change."""
+        return self.code, self.subject, self.place
+
+
+class HealthRecord(Struct, tag=209):
+    """What the nodes remember of the mesh's problems (`core/mesh_health.py`)."""
+
+    losses: tuple[Loss, ...] = ()
+    incidents: tuple[Incident, ...] = ()
+
+
+class Health(Struct, tag=205):
+    """A node's record or symptoms, or a client's dismissal of lost nodes. All but symptoms are answered by Health."""
+
+    number: int = 0
+    record: HealthRecord | None = None
+    symptoms: NodeStatus | None = None
+    dismissed: tuple[NodeId, ...] = ()
+    is_answer: bool = False
 
 
 class Drain(Struct, tag=25):

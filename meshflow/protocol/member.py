@@ -112,6 +112,8 @@ class Member(Struct, tag=46):
     """What keeps it from working, for people; it follows its name in a sentence. Empty: it is well."""
     limits: tuple[str, ...] = ()
     """The limits of the mesh for which it gets permits, each as in `Limit.text`."""
+    notifies: bool = False
+    """Whether the node has recipients for notifications about the mesh (`core/mesh_health.py`)."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

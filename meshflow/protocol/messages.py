@@ -13,6 +13,7 @@ from meshflow.protocol.client_messages import (
     AskVitals,
     Drain,
     Draining,
+    Health,
     NodeStatus,
     OpenCalls,
     StoreAnswers,
@@ -409,6 +410,7 @@ Message = (
     | Vitals
     | Drain
     | Draining
+    | Health
     | AskKeys
     | UseKeys
     | KeysHeld

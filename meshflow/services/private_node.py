@@ -67,7 +67,7 @@ def main() -> None:
             )
             supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
             given = None if recorder is None else recorder.for_node
-            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, given_store=given))
+            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, given_store=given, diagnose=None))
             if recorder is not None:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
                 signal.alarm(_FINISH_S)

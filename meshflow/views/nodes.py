@@ -1,15 +1,17 @@
 """The state of nodes, and problems of a mesh that a person should solve in time: jobs that no node will run, and
 hosts that must not fail."""
 
+import shlex
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status, upgrade_steps, with_fallback_queues
 from meshflow.protocol.older_status import with_plain_queues
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
+from meshflow.protocol.replicas import ReplicaState
+from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, size_text, total_of
 from meshflow.protocol.structs import Struct, replace
 from meshflow.views.replicas import Replication, replication_of
 
@@ -65,6 +67,22 @@ class NodeReport(Struct):
         return "draining" if self.member.is_draining else "alive"
 
 
+def lost_members(statuses: Sequence[NodeStatus]) -> list[Member]:
+    """The nodes that these nodes miss."""
+    answering = {status.member.id for status in statuses}
+    return [*{each.id: each for status in statuses for each in status.lost or () if each.id not in answering}.values()]
+
+
+def node_reports(members: Iterable[Member], statuses: Sequence[NodeStatus]) -> list[NodeReport]:
+    """The reports in the order of their names. A dead permanent node is listed for as long as it counts as lost."""
+    if any(status.lost is not None for status in statuses):
+        members = [each for each in members if each.status is not Status.DEAD or each.is_guest]
+    listed = {each.id: each for each in (*lost_members(statuses), *members)}
+    by_id = {status.member.id: status for status in statuses}
+    ordered = sorted(listed.values(), key=lambda member: (member.name, member.id))
+    return [NodeReport.of(member, by_id.get(member.id)) for member in ordered]
+
+
 class CallCounts(Struct):
     """The open calls of one function of one program."""
 
@@ -101,6 +119,10 @@ class Problem(Struct):
     fix: str = ""
     output: tuple[str, ...] = ()
     """The lines of another program that show it."""
+    subject: str = ""
+    """The name of the node; for a disk, the host. Empty: the problem is about the whole mesh."""
+    place: str = ""
+    """Tells problems with the same code and subject apart: the host of a lost node, or the mount point of a disk."""
 
 
 def find_problems(
@@ -109,14 +131,39 @@ def find_problems(
     """All problems of the mesh. `open_jobs` are the workflow and dag runs that have not ended; `store_error` is the
     reason why the store does not answer."""
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
+    hindered = hindered_nodes(reports)
     return [
+        *_host_problems(reports, hindered),
         *_unserved_queues(reports, living, open_jobs),
         *(_several_stores(living) or _lost_store(reports, living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
-        *hindered_nodes(reports),
+        *hindered,
         *node_problems(reports),
     ]
+
+
+def _host_problems(reports: Sequence[NodeReport], hindered: Sequence[Problem]) -> list[Problem]:
+    """The lost nodes, except for those that `hindered` shows to be running, and the disks that are nearly full."""
+    statuses = [report.status for report in reports if report.status is not None]
+    running = {each.subject for each in hindered if each.code in ("deaf_node", "node_cut_off")}
+    problems = [
+        Problem(
+            "lost_node",
+            f"node {each.name} on {each.host} is lost: it has crashed, or cannot be reached",
+            f"start the node again; if it is gone for good: meshflow stop {shlex.quote(each.name)}",
+            subject=each.name,
+            place=each.host,
+        )
+        for each in lost_members(statuses)
+        if each.name not in running
+    ]
+    disks = {(each.member.host, disk.mount): disk for each in statuses for disk in each.disks if disk.is_low}
+    for (host, mount), disk in sorted(disks.items()):
+        free = f"{size_text(disk.free_bytes)} of {size_text(disk.total_bytes)} free"
+        fix = "make room; if the store is on this disk, remove old runs: meshflow gc --keep 10"
+        problems.append(Problem("disk_low", f"the disk {mount} on {host} is nearly full: {free}", fix, (), host, mount))
+    return problems
 
 
 def hindered_nodes(reports: Sequence[NodeReport]) -> list[Problem]:
@@ -126,7 +173,7 @@ def hindered_nodes(reports: Sequence[NodeReport]) -> list[Problem]:
         return []
     from meshflow.views.hindrances import hindered  # Every client imports this module.
 
-    return [Problem(each.code, each.text, each.fix) for each in hindered(statuses)]
+    return [Problem(each.code, each.text, each.fix, subject=each.node) for each in hindered(statuses)]
 
 
 def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
@@ -220,9 +267,17 @@ def _lost_store(reports: Sequence[NodeReport], living: Sequence[Member]) -> list
     return []
 
 
+def _replica_problems(replication: Replication) -> list[Problem]:
+    if not replication.may_lose_host:
+        return [Problem(replication.code, replication.text, replication.fix)]
+    silent = [each.host or each.address for each in replication.replicas if each.state is ReplicaState.SILENT]
+    text = "the replica on {} does not answer; the store has enough others"
+    return [Problem("replica_missing", text.format(host), f"start a node on {host}", place=host) for host in silent]
+
+
 def _store_hosts(living: Sequence[Member], replication: Replication | None) -> list[Problem]:
     if replication is not None:
-        return [] if replication.may_lose_host else [Problem(replication.code, replication.text, replication.fix)]
+        return _replica_problems(replication)
     store_hosts = sorted({member.host for member in living if member.has_store})
     others = sorted(
         {member.host for member in living if not member.has_store and not member.is_guest} - set(store_hosts)

@@ -8,7 +8,6 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
@@ -23,7 +22,8 @@ from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, LoadRun
-from meshflow.views.nodes import NodeReport, Problem, find_problems, waiting_by_queue
+from meshflow.session.runs.explanation import store_error_of
+from meshflow.views.nodes import NodeReport, Problem, find_problems, lost_members, waiting_by_queue
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -70,15 +70,19 @@ class MeshCollector:
         jobs: list[RunRecord] = []
         of_pools: list[Problem] = []
         ended = None
-        with suppress(MeshflowError):
+        try:
             reports = self._client.nodes()
-            jobs = self._client.open_jobs()
-            of_pools = pools_of(self._client.mesh, reports)[1]
-            ended = _ENDED.setdefault(self._client, _EndedRuns()).read(self._client, jobs)
+            if not (store_error := store_error_of(reports)):  # Otherwise a request could outlast the scrape.
+                jobs = self._client.open_jobs()
+                of_pools = pools_of(self._client.mesh, reports)[1]
+                ended = _ENDED.setdefault(self._client, _EndedRuns()).read(self._client, jobs)
+        except MeshflowError as problem:
+            store_error = store_error_of(reports, problem) if reports else ""
         yield from _of_nodes(reports)
+        yield _of_problems([*find_problems(reports, jobs, store_error), *of_pools])
         yield _family("store_up", "1 if the store answers", (), {(): ended is not None})
         if ended is not None:
-            yield from _of_jobs(reports, jobs, of_pools, time.time())
+            yield from _of_jobs(reports, jobs, time.time())
             yield from _of_workflows(*ended)
 
 
@@ -144,11 +148,13 @@ def _of_nodes(reports: Sequence[NodeReport]) -> Iterator[Metric]:
     }
     for name, (text, read) in _OF_NODES.items():
         yield _family(name, text, ["node"], {(node,): read(status) for node, status in by_name.items()})
+    lost: _Values = {(each.name,): 0 for each in lost_members(statuses)}
+    yield _family("node_up", "1 if a node answers, 0 if it is lost", ["node"], {(node,): 1 for node in by_name} | lost)
+    free: _Values = {(each.member.host, disk.mount): disk.free_bytes for each in statuses for disk in each.disks}
+    yield _family("disk_free_bytes", "Free space on a disk that a node writes to", ["host", "mount"], free)
 
 
-def _of_jobs(
-    reports: Sequence[NodeReport], jobs: Sequence[RunRecord], of_pools: Sequence[Problem], now: float
-) -> Iterator[Metric]:
+def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: float) -> Iterator[Metric]:
     runs = [job for job in jobs if job.parent is None]
     due = [run for run in runs if (run.start_at or 0.0) <= now]
     yield _family("open_runs", "Workflow runs that have not ended", (), {(): len(runs)})
@@ -161,8 +167,11 @@ def _of_jobs(
     yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})
     serving = Counter(queue for member in members if not member.is_draining for queue in member.queues)
     yield _family("queue_nodes", "Nodes that take jobs from a queue", ["queue"], {(q,): serving[q] for q in queues})
-    codes = Counter(problem.code for problem in (*find_problems(reports, jobs), *of_pools))
-    yield _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
+
+
+def _of_problems(problems: Sequence[Problem]) -> Metric:
+    codes = Counter(problem.code for problem in problems)
+    return _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
 
 
 def _of_workflows(recent: Sequence[RunRecord], last: Sequence[RunRecord]) -> Iterator[Metric]:

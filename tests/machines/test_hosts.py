@@ -21,7 +21,7 @@ from meshflow.cli.app import cli
 from meshflow.config.settings import Settings
 from meshflow.environments import installer
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages, roster, succession
+from meshflow.machines import environment, node_process, packages, roster, succession, user_service
 from meshflow.machines.job_script import write_addresses
 from meshflow.machines.kept_node import changed
 from meshflow.machines.pools import put_pool
@@ -52,7 +52,9 @@ def meshflow(*words: str) -> Result:
     return CliRunner().invoke(cli, words)
 
 
-@pytest.mark.parametrize("module", [installer, remote_host, relay, environment, node_process, roster, succession])
+@pytest.mark.parametrize(
+    "module", [installer, remote_host, relay, environment, node_process, roster, succession, user_service]
+)
 def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> None:
     tree = ast.parse(inspect.getsource(module), feature_version=(3, 7))
     imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
@@ -61,6 +63,7 @@ def test_modules_for_other_hosts_need_only_python_3_7(module: ModuleType) -> Non
     assert {name for name in imported if name.partition(".")[0] not in sys.stdlib_module_names} <= {
         remote_host.__name__,
         installer.__name__,
+        user_service.__name__,
         node_process.__name__,
         "uv",  # if the host has it
     }

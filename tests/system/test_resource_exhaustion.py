@@ -2,6 +2,7 @@
 
 import os
 import resource
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -83,13 +84,36 @@ def test_full_disk_pauses_work_and_loses_nothing(make_mesh: MakeMesh, small_disk
     eventually(lambda: "the disk is full; make room" in mesh.cli("nodes").stderr, "the node says why")
     refused = mesh.cli("submit", "simple")
     assert refused.returncode != 0
-    assert "the disk is full; make room" in refused.stderr
+    assert "the disk is full; make room, or remove old runs: meshflow gc" in refused.stderr
+    assert mesh.cli("gc", "--keep", "1").returncode == 0, "gc overtakes the writes that wait"
     assert "Traceback" not in refused.stderr
     ballast.unlink()
     assert finish(run) is State.COMPLETED, run.reason
     assert run.store.get("done") == NAMES
     assert printed(run) == NAMES
     assert [event.name for event in events(run) if event.type == "task" and event.word == "succeeded"] == NAMES
+
+
+@pytest.mark.parametrize("has_node", [True, False])
+def test_gc_works_on_a_full_disk_again_and_again(make_mesh: MakeMesh, small_disk: Path, has_node: bool) -> None:
+    mesh = make_mesh(environment={"MESHFLOW_STATE_DIR": str(small_disk / "state")})
+    mesh.write("gate", "")
+    mesh.start("only")
+    mesh.await_ready()
+    for _ in range(2):
+        assert finish(mesh.submit(counted(mesh, 10_000), keep_data=True)) is State.COMPLETED
+    if not has_node:
+        mesh.stop("only")
+    reserve = small_disk / "state/default/store.sqlite.reserve"
+    reserved_bytes = reserve.stat().st_size
+    for keep in "10":
+        with pytest.raises(OSError, match="No space left"):
+            fill(small_disk / f"ballast{keep}")
+        if has_node:
+            eventually(lambda: "is nearly full" in mesh.cli("status").stdout, "a warning")
+        done = mesh.cli("gc", "--keep", keep)
+        assert done.stdout.startswith("removed 1 run"), done.stderr
+        assert (reserve.stat().st_size >= reserved_bytes, shutil.disk_usage(small_disk).free > 100_000) == (True, True)
 
 
 # --- descriptors ---

@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -213,6 +214,29 @@ def test_the_only_node_comes_back_also_if_the_command_is_interrupted(mesh: RealM
     assert members(mesh, 1)["a"].address == old.address
     assert (finish(run), printed(run)) == (State.COMPLETED, ["holding"])
     assert mesh.cli("down").stdout == "here  stopped\n"
+
+
+def test_a_crashed_node_is_restarted_until_it_is_told_to_leave(mesh: RealMesh) -> None:
+    up(mesh)
+    assert mesh.cli("up", "--restart").returncode == 0
+    old, [log] = members(mesh, 1)["a"], mesh.folder.glob("state/**/node.log")
+    os.kill(old.pid, signal.SIGKILL)
+    eventually(lambda: log.read_text().count("waiting for work") == 3, "the node is back")
+    new = members(mesh, 1)["a"]
+    assert (new.address, new.pid != old.pid) == (old.address, True)
+    assert re.search(r"(?m)^\d{4}-\d\d-\d\d \S+ WARNING the node has crashed with signal 9", log.read_text())
+    submit_gated(mesh, mesh.work)
+    assert mesh.cli("stop", "a").returncode == 0
+    os.kill(new.pid, signal.SIGKILL)
+    eventually(lambda: not processes(mesh.folder), "no process is left")
+
+
+def test_a_node_with_a_wrong_configuration_is_not_restarted_again(mesh: RealMesh) -> None:
+    up(mesh, "--config", str(settings := mesh.write("own.cfg", "node: {slots: 1}\n")))
+    settings.write_text("node: {slots: many}\n")
+    os.kill(members(mesh, 1)["a"].pid, signal.SIGKILL)
+    eventually(lambda: not processes(mesh.folder), "no process is left")
+    assert next(mesh.folder.glob("state/**/node.log")).read_text().count("has crashed") == 1
 
 
 def test_down_also_ends_a_successor_that_waits(mesh: RealMesh) -> None:

@@ -73,6 +73,12 @@ def states(done: "subprocess.CompletedProcess[str]") -> dict[str, str]:
     return {host: state for host, state, *_ in map(str.split, done.stdout.splitlines())}
 
 
+def kill_for_good(host: Host) -> None:
+    [supervisor] = [pid for pid, line in host.processes().items() if "node_supervisor" in line]
+    for pid in (supervisor, node_of(host)):
+        os.kill(pid, signal.SIGKILL)
+
+
 def node_of(host: Host) -> int:
     [pid] = [pid for pid, line in host.processes().items() if "meshflow node" in line]
     return pid
@@ -194,8 +200,14 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     other_session = f"env MESHFLOW_RUNTIME_DIR={lab1.folder}/other meshflow"
     assert states(lab1.run(f"{other_session} up")) == dict.fromkeys(("here", "lab2", "lab3"), "running")
     assert "lab2" in lab1.run(f"{other_session} nodes").stdout
+    crashed = node_of(lab2)
+    os.kill(crashed, signal.SIGKILL)
+    eventually(
+        lambda: {pid for pid, line in lab2.processes().items() if "meshflow node" in line} - {crashed}, "a restart"
+    )
+    assert states(lab1.run("meshflow up lab2"))["lab2"] == "running"
     for host in (lab1, lab2):
-        os.kill(node_of(host), signal.SIGKILL)
+        kill_for_good(host)
         eventually(lambda host=host: not host.processes(), "its processes end")
     assert lab1.run("meshflow status", 5).stderr.endswith("start the node of lab1 again: meshflow up\n")
     assert "to fix: start the node of lab1 again: meshflow up\n" in lab1.run("meshflow doctor", 11).stdout
@@ -203,7 +215,7 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     assert states(again) == {"here": "started", "lab2": "started", "lab3": "running"}
     assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
 
-    os.kill(node_of(lab2), signal.SIGKILL)
+    kill_for_good(lab2)
     lab1.machine.run("ip", "route", "add", "unreachable", ADDRESSES["lab3"])
     try:
         away = lab1.run("meshflow down", 1)
@@ -213,6 +225,15 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     assert "error: lab3: ssh: connect to host lab3 port 22: No route to host\n  its node, key and log" in away.stderr
     assert lab1.run("meshflow down").stdout == "lab3  stopped\n"
     assert_clean(hosts)
+
+
+def test_down_dismisses_a_lost_host(hosts: Hosts) -> None:
+    lab1, lab2, *_ = hosts.values()
+    lab1.run("meshflow up lab2")
+    cut_power(lab2)
+    eventually(lambda: "lost_node" in lab1.run("meshflow status -o json").stdout, "a warning")
+    lab1.run("meshflow down lab2")
+    assert "lab2" not in lab1.run("meshflow status").stdout
 
 
 def cut_power(*hosts: Host) -> None:

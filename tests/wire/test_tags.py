@@ -56,6 +56,7 @@ FROZEN = """
     120 AskVote, 121 Vote, 122 AskAccept, 123 Accepted, 124 AskLayout, 125 Decided, 126 AskToKeep, 127 Settled, 128
     AskTogether, 129 Follow, 130 Followed, 131 ShardData, 132 Ask, 133 Answers, 134 AnswerForShards, 135 Delivered,
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,
+    205 Health, 206 DiskSpace, 207 Loss, 208 Incident, 209 HealthRecord,
     141 CreateDocument, 142 ReplicaOffer, 143 Replica,
     160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder,
 170 PutFile, 171 FindFile, 175 SentValue, 176 ValueWait,

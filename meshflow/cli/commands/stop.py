@@ -21,7 +21,7 @@ from meshflow.cli.completion import runs, runs_and_nodes
 from meshflow.cli.other_users import confirm_drain, confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing
-from meshflow.protocol.member import Member, upgrade_steps
+from meshflow.protocol.member import Member, Status, upgrade_steps
 from meshflow.protocol.records import RunRecord, Stop
 from meshflow.views.references import NotFound, find_node
 
@@ -40,7 +40,7 @@ def stop(references: tuple[str, ...], reason: str, yes: bool, output: str) -> No
     """Stop runs: no new tasks start, and running tasks finish. Or drain nodes.
 
     REF is a run (an id, the beginning of one, @last, or the name of a workflow: all its open runs), or a node (name or
-    id). A node finishes or returns its tasks, and leaves the mesh.
+    id). A node finishes or returns its tasks, and leaves the mesh. A lost node is dismissed, which ends its warning.
     """
     with open_controller() as client:
         _show(_end_all(client, references, Stop.STOP, reason, yes=yes), output)
@@ -71,7 +71,8 @@ def _end_all(client: "Client", references: Sequence[str], stop: Stop, reason: st
         confirm_runs(f"{stop.value.capitalize()} anyway?", open_runs, yes=yes)
         confirm_drain(client, {each.id for each in targets if isinstance(each, Member)}, yes=yes)
     return [
-        _drain(client, each) if isinstance(each, Member) else _end_run(client, each, stop, reason) for each in targets
+        _end_node(client, each) if isinstance(each, Member) else _end_run(client, each, stop, reason)
+        for each in targets
     ]
 
 
@@ -80,17 +81,28 @@ def _runs_or_node(client: "Client", reference: str) -> Sequence[RunRecord | Memb
     is_node = any(member.name == reference for member in members)
     if is_node and (upgrade_steps(members) or not client.runs(workflow=reference, limit=1)):
         return [find_node(reference, members)]
+    if members and not any(each.has_store for each in members) and (lost := _lost_nodes(client, reference)):
+        return lost
     try:
         return named_runs(client, reference)
     except NotFound as no_run:
         try:
             return [find_node(reference, members)]
         except NotFound as no_node:
+            if lost := _lost_nodes(client, reference):
+                return lost
             hint = no_node.hint if "did you mean" in no_node.hint else no_run.hint
             raise NotFound(f"{no_run}; and no node has this name", hint) from None
 
 
-def _drain(client: "Client", member: Member) -> Document:
+def _lost_nodes(client: "Client", reference: str) -> list[Member]:
+    return [each for each in client.mesh.lost() if reference in (each.name, each.id)] if client.mesh.living() else []
+
+
+def _end_node(client: "Client", member: Member) -> Document:
+    if member.status is Status.DEAD:
+        accepted = client.mesh.dismiss([member])
+        return document("ending", member.id, target="lost_node", name=member.name, accepted=accepted)
     return document("ending", member.id, target="node", name=member.name, accepted=client.mesh.drain(member))
 
 
@@ -107,6 +119,8 @@ def _show(ended: list[Document], output: str) -> None:
     for each in ended:
         if each["target"] == "node":
             outcome = "finishes its tasks and leaves" if each["accepted"] else "did not answer"
+        elif each["target"] == "lost_node":
+            outcome = "was lost, and is dismissed" if each["accepted"] else "is not dismissed: no node has answered"
         else:
             outcome = "is asked to end" if each["accepted"] else "has ended already"
         echo(f"{each['id']}  {each['name']}  {outcome}")

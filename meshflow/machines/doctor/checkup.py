@@ -52,7 +52,7 @@ from meshflow.system import pinned_code
 from meshflow.system.time_limit import results_within
 from meshflow.version import OLDEST_BUILD, __version__
 from meshflow.views.hindrances import hindered
-from meshflow.views.nodes import FIND_STORE, NodeReport, Problem, find_problems, replication_in
+from meshflow.views.nodes import FIND_STORE, NodeReport, Problem, find_problems, node_reports, replication_in
 
 T = TypeVar("T")
 
@@ -177,6 +177,7 @@ class Checkup:
         self._visit(mesh, list({each.id: each for each in (*named, *findings.sample(living, self._count))}.values()))
         # A node that cannot be reached is dead for most of the time, and only some members may know of it.
         others = {each.id: each for status in self._statuses.values() for each in status.members}
+        others = {each.member.id: each.member for each in node_reports(others.values(), [*self._statuses.values()])}
         others = {node: each for node, each in others.items() if node not in self._members and not each.is_keeper}
         self._members.update(others.items())
         self._visit(mesh, [each for each in others.values() if findings.is_expected(each, living)][: self._count])

@@ -22,14 +22,23 @@ from meshflow.errors import PeerError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
-from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
+from meshflow.protocol.client_messages import (
+    AskStatus,
+    Drain,
+    Draining,
+    Health,
+    NodeStatus,
+    StoreAnswers,
+    StoreAsk,
+    Watched,
+)
 from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
 from meshflow.store.base import NO_PRIMARY, Store, through_election
 from meshflow.store.remote import AskTooLarge, RemoteStore
-from meshflow.views.nodes import NodeReport
+from meshflow.views.nodes import NodeReport, lost_members, node_reports
 from meshflow.views.replicas import missing_majority
 
 if TYPE_CHECKING:
@@ -372,9 +381,17 @@ class Mesh:
             self.close()
             self._current()  # This updates the members from another node.
         answers = self.ask_each(self.living(), lambda _, number: AskStatus(number))
-        statuses = {node: answer for node, answer in answers.items() if isinstance(answer, NodeStatus)}
-        members = sorted(self._members.values(), key=lambda member: (member.name, member.id))
-        return [NodeReport.of(member, statuses.get(member.id)) for member in members]
+        statuses = [answer for answer in answers.values() if isinstance(answer, NodeStatus)]
+        return node_reports([*self._members.values()], statuses)
+
+    def lost(self) -> list[Member]:
+        """The nodes that have died, and are neither back nor dismissed. Raises as `nodes`."""
+        return lost_members([report.status for report in self.nodes() if report.status is not None])
+
+    def dismiss(self, lost: Sequence[Member]) -> bool:
+        """End the warnings about these lost nodes. Returns whether a node has confirmed this."""
+        nodes, ids = [each for each in self.living() if not each.is_older], tuple(each.id for each in lost)
+        return bool(self.ask_each(nodes, lambda _, number: Health(number, dismissed=ids)))
 
     def drain(self, member: Member) -> bool:
         """Ask a node to finish its tasks and leave. Returns whether it has agreed."""
