@@ -4,13 +4,15 @@ Invariant: only removals use the reserve, and the opening of the store. The rese
 is released, so that the waiting writes of runs cannot use it up.
 """
 
+import math
 import os
 from contextlib import suppress
 from pathlib import Path
 
 MAX_BYTES = 16 << 20
 _STEP_BYTES = 512 << 10
-_DISK_DIVISOR = 8
+_BASE_BYTES = 3 << 20
+_STORE_DIVISOR, _DISK_DIVISOR = 16, 8
 
 OPENING_BYTES = 128 << 10
 """Enough for the index of the write-ahead log, which even a reader must create."""
@@ -41,8 +43,9 @@ class Reserve:
         self._covered_bytes = self._before_bytes = 0
 
     def grow(self, store_bytes: int) -> None:
-        """Keep the reserve as large as the store, up to `MAX_BYTES`. The reserve leaves as much space as it takes."""
-        wanted = min(MAX_BYTES, ((store_bytes + OPENING_BYTES) // _STEP_BYTES + 1) * _STEP_BYTES)
+        """Let the reserve grow with the store, up to `MAX_BYTES`. The reserve leaves as much space as it takes."""
+        needed = max(min(store_bytes + OPENING_BYTES, _BASE_BYTES), store_bytes // _STORE_DIVISOR)
+        wanted = min(MAX_BYTES, math.ceil(needed / _STEP_BYTES) * _STEP_BYTES)
         if wanted <= self._covered_bytes:
             return
         with suppress(OSError):

@@ -25,7 +25,7 @@ from meshflow.dependencies.check import ON_VOLUMES
 from meshflow.environments import installer
 from meshflow.errors import MeshflowError, PeerError
 from meshflow.ids import dag_run_name, workflow_of
-from meshflow.machines import environment, node_process
+from meshflow.machines import environment, node_process, user_service
 from meshflow.machines.doctor import inspector, ports, relay
 from meshflow.machines.ssh import find_environment
 from meshflow.network import remote_host
@@ -291,7 +291,7 @@ class Checkup:
         """Start the inspector of a host. False: a member runs there, which is checked instead."""
         mesh, remedy = self._settings.mesh.name, f"make `ssh {host}` work"
         try:
-            modules = (installer, environment, node_process, relay)
+            modules = (installer, environment, user_service, node_process, relay)
             session = SshSession(host, modules, (self._python, sys.executable))
             self._sessions.append(session)
             if nodes := {entry["id"] for entry in session.call(remote_host.nodes, mesh)} & self._members.keys():
