@@ -92,7 +92,7 @@ def sums(scan: int):
             bins = find_files(f"bins/{scan}/$sample/$bin", cut.map(samples, scan=scan))
             samples.join(bins.where(sample="a") + bins.where(sample="b"), on="sample", unmatched="keep")
         if FORMAT >= 17:
-            refine(scan)
+            (refine.options(needs={"archive": 1}) if FORMAT >= 18 else refine)(scan)
         return added, lit["word"]
 """
 

@@ -31,7 +31,7 @@ RELEASES = {"0cdfa20": 1, "ea6b5d2": 1, "dbb4b7f": 6, "3b33ad4": 12}
 BETWEEN = {
     **{"13a7ab9": 2, "b5a78e1": 3, "3fb4115": 4, "7b5a9cf": 5, "8e60916": 7},
     **{"b45024b": 8, "ff30289": 9, "045792b": 10, "a7dc726": 11, "f63eecc": 13, "330eff2": 14, "820bde6": 15},
-    **{"1f01af7": 16, "eb782e0": 17},
+    **{"1f01af7": 16, "eb782e0": 17, "53bc621": 18},
 }
 
 STORE_ALL = """
@@ -44,6 +44,8 @@ if __name__ == "__main__":
     if FORMAT == 1:  # The first release did not send the modules of a program.
         cloudpickle.register_pickle_by_value(detector)
     with Client() as client:
+        if FORMAT >= 18:
+            client.limits.set("archive", 9, rate="50/s")
         word = MappedParameter("sums", "lamp", attribute_index=("word",))
         flows = [Flow("sums"), Flow("letters", mapped_parameters={"word": word}), Flow("plain")]
         FlowOfFlows("survey", flows).register(client=client)
