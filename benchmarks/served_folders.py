@@ -22,6 +22,8 @@ QUESTION = "What does it cost that a project's folder is on only one of three ho
 
 _ROUNDS = 3
 _SSHD = "/usr/sbin/sshd"
+_ONE_KERNEL = "umount /proc/sys/kernel/random/boot_id"
+"""With a boot id of its own, a host would take the shared local disk for a clone, and would get its files served."""
 
 _PROGRAM = """
 import sys, time
@@ -85,7 +87,7 @@ def measure() -> Report:
 def _three_hosts(folder: Path) -> Iterator[Lab]:
     with Lab(folder) as lab, LabMesh(lab) as mesh:
         for name, queues in (("home", "task"), ("second", "task"), ("third", "task,far")):
-            mesh.add_node(host := lab.add_host(name), "--slots", "2", "--queues", queues)
+            mesh.add_node(host := lab.add_host(name, setup=[_ONE_KERNEL]), "--slots", "2", "--queues", queues)
             host.limit()
         mesh.start()
         mesh.await_members()
@@ -115,8 +117,11 @@ def _run(lab: Lab, kind: str, count: int, size: int, command: str, queue: str = 
             file.writelines([os.urandom(min(size, 10**6))] * max(1, size // 10**6))
     os.sync()
     url = {"served": f"/tmp/{name}", "sftp": f"sftp://{home.ip}/tmp/{name}", "shared disk": str(raw.parent)}[kind]
+    before = home.traffic()
     took_s = float(home.run(home.python, "program.py", url, lab.folder / "key", command, queue))
     assert len(os.listdir(raw.parent / "out")) == count
+    if size >= 10**6:
+        assert ((home.traffic() - before).sent_bytes < count * size / 5) == (kind == "shared disk")
     shutil.rmtree(raw.parent)
     return took_s
 
