@@ -54,8 +54,11 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
     return identity
 
 
-def sees(identity: FolderIdentity) -> bool:
-    """Whether this process finds the identified folder at its path."""
+def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
+    """Whether this process finds the identified folder at its path. `is_new`: the token was written a moment ago, so
+    no copy has it."""
+    if is_new:
+        return _has_token(identity)
     try:
         found = os.stat(identity.path + b"/")
     except (OSError, ValueError):

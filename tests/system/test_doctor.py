@@ -312,7 +312,8 @@ def test_clocks_disks_packages_gpus_and_folders(host: Host, tmp_path: Path) -> N
     listing.write_text("GPU 0: T4 (UUID: GPU-aa)\n")
     files = files_of(volume)
 
-    found = doctor(a, "--folder", str(named))["found"]
+    assert "folder_not_shared" not in doctor(a)["found"]  # The mesh serves the volume.
+    found = doctor(a, "--folder", str(named), "--folder", str(volume))["found"]
     assert files_of(volume) == files
     assert not files_of(named)
     assert found.pop("clocks_differ").startswith(("the clock of node b is 90 s ahead", "the clock of node b is 89 s"))

@@ -16,7 +16,8 @@ from meshflow.core.reasons import format_names
 def limits(ctx: click.Context) -> None:
     """Limit all tasks and calls with needs={"NAME": 1}, in the whole mesh."""
     if ctx.invoked_subcommand is None:
-        _list("text")
+        with list_.make_context("list", [], parent=ctx) as own:
+            list_.invoke(own)
 
 
 @limits.command("set", cls=Command)
@@ -36,7 +37,14 @@ def set_(name: str, count: int | None, rate: str | None) -> None:
 @mesh_options
 def list_(output: str) -> None:
     """List all limits, with the tasks that hold them."""
-    _list(output)
+    with open_client() as client:
+        found = client.limits.all()
+    if output == "json":
+        print_json(listing("limits", [document("limit", None, **asdict(each)) for each in found]))
+    elif found:
+        _show(found)
+    else:
+        hint("there is no limit; make one: meshflow limits set archive 4 --rate 30/m")
 
 
 @limits.command("remove", cls=Command)
@@ -47,17 +55,6 @@ def remove(name: str) -> None:
     with open_client() as client:
         client.limits.remove(name)
     hint(f"removed; tasks that need {name!r} now wait until it is set again, or until a node offers it")
-
-
-def _list(output: str) -> None:
-    with open_client() as client:
-        found = client.limits.all()
-    if output == "json":
-        print_json(listing("limits", [document("limit", None, **asdict(each)) for each in found]))
-    elif found:
-        _show(found)
-    else:
-        hint("there is no limit; make one: meshflow limits set archive 4 --rate 30/m")
 
 
 def _show(found: list[MeshLimit]) -> None:

@@ -143,7 +143,11 @@ class Inspector:
         tried = results_within(ports.LIMIT_S, tries)
         failures = (tried.get(key, Failure(*key, Cause.SILENT)) for key in tries)
         looks = {mark: partial(os.path.exists, mark) for mark in ask.marks}
-        looks |= {mark: partial(folder_identity.sees, each) for mark, each in ask.identities.items() if mark in looks}
+        looks |= {
+            mark: partial(folder_identity.sees, each, is_new=True)
+            for mark, each in ask.identities.items()
+            if mark in looks
+        }
         seen = results_within(_DISK_S, looks)
         addresses = {node: target.address for node, target in chosen.items()}
         return Contacts(tuple(filter(None, failures)), tuple(filter(seen.get, seen)), began_at, time.time(), addresses)
