@@ -8,7 +8,7 @@ from meshflow.core.shortfall import shortfall_among
 from meshflow.errors import WorkflowError
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.records import State
-from meshflow.protocol.resources import amounts_of, cpus_of
+from meshflow.protocol.resources import amounts_of, cpus_of, has_named
 from meshflow.session.runs.part import Part, restricted
 from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 _CHECK_S = 1.0
 
 _FIX = "lower what it needs, or say what this machine has with --memory, --gpus or --offers"
+_NAMED_FIX = "; to share an instrument or a limit (meshflow limits set) with other runs, submit to a node"
 
 
 class LoneNode:
@@ -36,7 +37,8 @@ class LoneNode:
         mesh.connect()
         dags = restricted(submission, part).dags.values()
         if unmet_needs(dags, mesh) and (unmet := unmet_needs(dags, mesh, _spared(submission, part))):
-            raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}")
+            named = _NAMED_FIX * any(has_named(task.needs) for task in tasks_with_needs(dags))
+            raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}{named}")
         for limit in [limit_of(text) for member in mesh.living() for text in member.limits]:
             if any(limit.name in amounts_of(task.needs) for task in tasks_with_needs(dags)):
                 hint(f"note: this run counts the limit {limit.name!r} for itself; to share it, use meshflow submit")

@@ -67,9 +67,12 @@ class Limits:
                     f"node {member.name} offers {name!r}, and with a limit its tasks would run on every node; choose "
                     "another name, or start the node without this offer"
                 )
-        if len({name, *self._stored()}) > MAX_LIMITS:
+        stored = self._stored()
+        if len({name, *stored}) > MAX_LIMITS:
             raise UsageError(f"a mesh has at most {MAX_LIMITS} limits; remove one with `meshflow limits remove`")
-        self._mesh.perform(catalog.set_limit(limit, time.time()))
+        self._mesh.writable_store.perform(catalog.set_limit(limit, time.time()))
+        if (old := stored.get(name)) and ((old.starts and not limit.starts) or (old.concurrency and not count)):
+            _LOG.warning("limit %r was %s, and is now only %s", name, old.describe(), limit.describe())
         self._announce()
 
     def remove(self, name: str) -> None:
@@ -81,13 +84,13 @@ class Limits:
         if name not in (stored := self._stored()):
             similar = "".join(f"; did you mean {each!r}?" for each in get_close_matches(name, stored, 1))
             raise UsageError(f"there is no limit {name!r}{similar}")
-        self._mesh.perform([catalog.remove(catalog.limit_id(name))])
+        self._mesh.writable_store.perform([catalog.remove(catalog.limit_id(name))])
         self._announce()
 
     def all(self) -> list[MeshLimit]:
         """All limits, by name."""
         limits = sorted(self._stored().items())
-        holders = self._holders() if limits else []
+        holders = self._holders() if limits and not self._mesh.is_offline else []
         return [
             MeshLimit(
                 name, limit.concurrency or None, limit.rate or None, tuple(each for of, each in holders if of == name)
@@ -99,7 +102,7 @@ class Limits:
         return {each.name: each.value for each in LIMITS.read(self._mesh.perform([LIMITS.all()])[0])}
 
     def _members(self) -> list[Member]:
-        return [each.member for each in self._mesh.nodes() if each.status]
+        return [] if self._mesh.is_offline else [each.member for each in self._mesh.nodes() if each.status]
 
     def _holders(self) -> list[tuple[str, LimitHolder]]:
         statuses = {each.member.id: each.status for each in self._mesh.nodes() if each.status}
@@ -116,6 +119,9 @@ class Limits:
         return found
 
     def _announce(self) -> None:
+        if self._mesh.is_offline:
+            _LOG.warning("no node is up, so the change is in the store of this host")
+            return
         for member in reload_limits(self._mesh):
             if member.is_older:
                 _LOG.warning("node %s runs an older MeshFlow, and gets no tasks that need a limit", member.name)

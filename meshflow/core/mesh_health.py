@@ -9,6 +9,7 @@ Invariants:
 3. A reporter announces a change only after observing it for some seconds. By then a new reporter has the record, and
    repeats no notification.
 4. A healthy mesh without replicas sends no message for this.
+5. If all nodes have died together, as in a power cut, those that are not back after `_RETURN_ROUNDS` are lost.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -32,6 +33,7 @@ _DEFAULT_ROUNDS = 15
 counted instead of seconds, so that a node that was suspended does not act on what it saw before."""
 
 _SYMPTOM_ROUNDS = 4
+_RETURN_ROUNDS = 45
 _MAX_CLOSED = 256
 
 _CAUSES = {"store_error": ("lost_node", "store_down", "disk_low")}
@@ -42,7 +44,7 @@ class MeshHealth:
     """One node's part in this. `record` is what the node has saved earlier."""
 
     def __init__(self, membership: Membership, diagnose: Diagnose, record: HealthRecord) -> None:
-        self.record = record
+        self.record, self._earlier = replace(record, members=()), record.members
         self._membership, self._diagnose = membership, diagnose
         self._peer_records: dict[NodeId, HealthRecord] = {}
         self._symptoms: dict[NodeId, tuple[NodeStatus, int]] = {}
@@ -54,6 +56,23 @@ class MeshHealth:
     def lost(self) -> tuple[Member, ...]:
         """The nodes that have died, and are neither back nor dismissed."""
         return tuple(loss.member for loss in self.record.losses if loss.is_open)
+
+    @property
+    def saved_record(self) -> HealthRecord:
+        """What the next node on this host must know. A node that leaves on purpose expects nobody."""
+        me, nodes = self._membership.me, self._membership.nodes()
+        permanent = [each for each in nodes if each.may_own]
+        members = self._earlier or (permanent if len(permanent) > 1 else ())
+        return replace(self.record, members=(*members,) if me.may_own and me.status is Status.ALIVE else ())
+
+    def _miss_earlier(self, wall_at: float) -> None:
+        """Invariant 5. A survivor knows better which nodes have died, and which have left."""
+        living = [each.id for each in self._membership.nodes()]
+        if any(each.id in living for each in self._earlier):
+            self._earlier = ()
+        elif self._round >= _RETURN_ROUNDS:
+            self._merge([Loss(replace(each, status=Status.DEAD), (), 0, True, wall_at) for each in self._earlier])
+            self._earlier = ()
 
     def died(self, member: Member, wall_at: float) -> None:
         """Membership has declared a member dead. Nodes with a lifetime and draining nodes were expected to end."""
@@ -81,6 +100,8 @@ class MeshHealth:
         """One round; to be called once a second, with this node's symptoms if it has any. Returns the messages, and
         the incidents whose beginning or end this node must announce."""
         self._round += 1
+        if self._earlier:
+            self._miss_earlier(wall_at)
         self._close_returned()
         me = self._membership.me
         peers = [each for each in self._membership.nodes() if not each.is_older and each.id != me.id]

@@ -420,8 +420,12 @@ def _of_mesh_limits(needs: Amounts, limits: Sequence[Limit], nodes: Sequence[Nod
         held_by = format_names([f"{each.title} on {node.name}" for each, node in holders])
         texts.append(f"the limit {limit.name!r} of the mesh ({limit.describe()}){held_by and f', held by {held_by}'}")
         if 0 < limit.concurrency < needs[limit.name] + sum(amounts_of(each.needs)[limit.name] for each, _ in holders):
-            return f"waits for {texts[-1]}"
-    return f"waits for {' or '.join(texts)}" if texts and has_room else ""
+            is_nested = all(each.is_lending for each, _ in holders)
+            hint = "; every holder waits for other tasks, so cancel one if they wait for each other" * is_nested
+            return f"waits for {texts[-1]}{hint}"
+    has_rate = any(each.starts for each in limits if each.name in needs)
+    cause = "; its rate is probably used up" if has_rate else "; a node that was lost may hold it for a minute"
+    return f"waits for {' or '.join(texts)}{cause}" if texts and has_room else ""
 
 
 def _of_pools(fitting: Sequence[PoolOffer], subject: str, since: float | None) -> Reason:

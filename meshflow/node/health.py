@@ -43,6 +43,7 @@ class HealthService:
         with suppress(OSError, MeshflowError):  # The other nodes have copies.
             self._saved = wire.decode(HealthRecord, path.read_bytes())
         self._health = node.health = MeshHealth(node.membership, diagnose, self._saved)
+        self._current = self._saved
         self._wake, self._is_closed = threading.Event(), False
         self._thread = threading.Thread(target=self._run, name="meshflow-health", daemon=True)
         self._thread.start()
@@ -61,13 +62,14 @@ class HealthService:
         sends, incidents = self._health.poll(None if status == healthy else status, time.time())
         for incident in incidents:
             self._notify(incident_notice(incident, is_dismissed=self._health.is_dismissed(incident)))
-        if self._health.record != self._saved:
+        self._current = self._health.saved_record
+        if self._current != self._saved:
             self._wake.set()
         return sends
 
     def close(self) -> None:
         """Save the record, and end the thread."""
-        self._is_closed = True
+        self._current, self._is_closed = self._health.saved_record, True
         self._wake.set()
         self._thread.join(1.0)
 
@@ -77,7 +79,7 @@ class HealthService:
                 self._node.disks = measure_disks(self._folders(), self._node.disks)
             self._wake.wait(_MEASURE_S)
             self._wake.clear()
-            if (record := self._health.record) != self._saved:
+            if (record := self._current) != self._saved:
                 with suppress(OSError):  # The disk may be full.
                     self._path.parent.mkdir(0o700, parents=True, exist_ok=True)
                     replace_file(self._path, wire.encode(record))

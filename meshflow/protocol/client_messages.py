@@ -217,6 +217,8 @@ class HealthRecord(Struct, tag=209):
 
     losses: tuple[Loss, ...] = ()
     incidents: tuple[Incident, ...] = ()
+    members: tuple[Member, ...] = ()
+    """Only in a node's own file: the nodes that were up."""
 
 
 class Health(Struct, tag=205):

@@ -353,7 +353,8 @@ class TaskFunction(Generic[T]):
         if wiring is None:
             raise UsageError(
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
-                f"@workflow or @task, or call the function itself, which is {self.name}.function"
+                "@workflow or @task (and submit the workflow, not the task), or call the function itself, which is "
+                f"{self.name}.function"
             )
         if isinstance(function := self._unbound()[0] if self._is_bound else self.function, FunctionType):
             wiring.record_call(self.name, function)

@@ -50,3 +50,9 @@ def test_packages_count_before_avoidance_and_a_better_node_that_is_gone_is_await
 def test_any_text_is_a_queue_of_its_own(queue):
     assert requirements(queue).queue_option == queue
     assert [*match(requirements(queue), [node("own", queues=(queue,), lifetime_s=9), node("other")]).nodes] == ["own"]
+
+
+def test_a_limit_lets_every_node_run_a_job_unless_a_node_offers_its_name():
+    plain, offering = node("plain", limits=("2 0 0 laser",)), node("own", limits=("2 0 0 laser",), resources="laser=1")
+    assert [*match(requirements("task", "laser=1"), [plain]).nodes] == ["plain"]
+    assert [*match(requirements("task", "laser=1"), [plain, offering]).nodes] == ["own"]

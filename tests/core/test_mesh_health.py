@@ -120,3 +120,13 @@ def test_only_a_node_with_recipients_reports_and_only_what_lasts() -> None:
     assert nodes.run(2) == []
     nodes.symptoms = {"a": {"hindrances": (Hindrance("failing", "b", "fails"),)}}
     assert nodes.run() == ["+failing_node b"]
+
+
+@pytest.mark.parametrize(("survivors", "told"), [("", ["+lost_node c"]), ("b", [])])
+def test_a_node_that_stays_away_after_a_power_cut_is_lost(survivors: str, told: list[str]) -> None:
+    saved, nodes = Nodes("abc").health["a"].saved_record, Nodes(survivors)
+    for name in {"a", "b"} - {*survivors}:
+        nodes.start(name.upper(), name=name, host=name)
+    membership = Membership(nodes.members["A"], PRESETS["lan"], nodes.rng, known=nodes.members.values())
+    nodes.health["A"] = MeshHealth(membership, incidents, saved)
+    assert nodes.run(90) == told

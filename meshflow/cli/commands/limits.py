@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import click
 
-from meshflow.cli.base import SETTINGS, Command, hint, mesh_options, open_client, output_option
+from meshflow.cli.base import SETTINGS, Command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing
 from meshflow.client.limits import LimitHolder, MeshLimit
@@ -27,7 +27,7 @@ def limits(ctx: click.Context) -> None:
 @mesh_options
 def set_(name: str, count: int | None, rate: str | None) -> None:
     """Create or replace a limit of COUNT at a time, of a rate, or of both."""
-    with open_client() as client:
+    with open_reader() as client:
         client.limits.set(name, count, rate=rate)
         _show([each for each in client.limits.all() if each.name == name])
 
@@ -37,7 +37,7 @@ def set_(name: str, count: int | None, rate: str | None) -> None:
 @mesh_options
 def list_(output: str) -> None:
     """List all limits, with the tasks that hold them."""
-    with open_client() as client:
+    with open_reader() as client:
         found = client.limits.all()
     if output == "json":
         print_json(listing("limits", [document("limit", None, **asdict(each)) for each in found]))
@@ -52,7 +52,7 @@ def list_(output: str) -> None:
 @mesh_options
 def remove(name: str) -> None:
     """Remove a limit."""
-    with open_client() as client:
+    with open_reader() as client:
         client.limits.remove(name)
     hint(f"removed; tasks that need {name!r} now wait until it is set again, or until a node offers it")
 

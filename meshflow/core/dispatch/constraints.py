@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, common_ailment
-from meshflow.protocol.resources import DURATION, amounts_of, borrows, declared, lacking, total_of
+from meshflow.protocol.resources import BUILT_IN, DURATION, amounts_of, borrows, declared, lacking, total_of
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
 
@@ -108,6 +108,10 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
     if constraints.without_folders and constraints.unserved_folder(members):
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
+    for name in amounts_of(constraints.needs) if constraints.needs and any(each.limits for each in members) else ():
+        without = [each.id for each in members if name not in amounts_of(each.resources)]
+        if name not in BUILT_IN and len(without) < len(members):  # A limit with the same name is no instrument.
+            mismatches = dict.fromkeys(without, Mismatch.RESOURCES) | mismatches
     able = [each for each in members if each.id not in mismatches]
 
     if constraints.needs and borrows(constraints.needs):  # Only the node of the lender will take the job.

@@ -765,7 +765,7 @@ class ClientLoop:
 
             if kept := kept_by_parent(each.needs, each.queue_option, job_needs.granted, self._members):
                 self._unmet.add(each)
-                _LOG.warning("a call needs %s, which this task keeps; lower the needs of one, or add a node", kept)
+                _LOG.warning("a call needs %s, which this task keeps; call a @task instead, or lower the needs", kept)
 
     def _about_guests(self, constraints: Constraints) -> str:
         matters = constraints.needs_permanent_node and any(each.is_guest or each.pools for each in self._members)

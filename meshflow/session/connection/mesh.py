@@ -382,6 +382,9 @@ class Mesh:
             self._current()  # This updates the members from another node.
         answers = self.ask_each(self.living(), lambda _, number: AskStatus(number))
         statuses = [answer for answer in answers.values() if isinstance(answer, NodeStatus)]
+        known = {member.id for status in statuses for member in (status.member, *status.members)}
+        for stale in [each.id for each in self.living() if statuses and each.id not in known]:
+            del self._members[stale]  # The whole mesh has restarted since this client has heard of it.
         return node_reports([*self._members.values()], statuses)
 
     def lost(self) -> list[Member]:
