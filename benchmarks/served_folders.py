@@ -22,8 +22,6 @@ QUESTION = "What does it cost that a project's folder is on only one of three ho
 
 _ROUNDS = 3
 _SSHD = "/usr/sbin/sshd"
-_ONE_KERNEL = "umount /proc/sys/kernel/random/boot_id"
-"""With a boot id of its own, a host would take the shared local disk for a clone, and would get its files served."""
 
 _PROGRAM = """
 import sys, time
@@ -87,7 +85,7 @@ def measure() -> Report:
 def _three_hosts(folder: Path) -> Iterator[Lab]:
     with Lab(folder) as lab, LabMesh(lab) as mesh:
         for name, queues in (("home", "task"), ("second", "task"), ("third", "task,far")):
-            mesh.add_node(host := lab.add_host(name, setup=[_ONE_KERNEL]), "--slots", "2", "--queues", queues)
+            mesh.add_node(host := lab.add_host(name), "--slots", "2", "--queues", queues)
             host.limit()
         mesh.start()
         mesh.await_members()

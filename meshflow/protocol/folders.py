@@ -30,6 +30,8 @@ class FolderIdentity(Struct, tag=163):
     """The file to which `token` was appended, relative to the folder; empty: nothing was written."""
     offset: int = 0
     token: bytes = b""
+    booted_at: float = 0.0
+    """The start of the kernel by its wall clock. Containers on one kernel share this, even with their own `boot`."""
 
 
 class BoundFolder(Struct, tag=164):

@@ -10,6 +10,7 @@ Invariant: in doubt, two folders differ. The mesh then serves the right folder, 
 import os
 import socket
 import stat
+import time
 from contextlib import suppress
 from functools import cache
 
@@ -20,6 +21,7 @@ from meshflow.system import control_groups, file_systems
 MARKER = ".meshflow/identity"
 
 _TOKEN_BYTES = 8
+_SAME_BOOT_S = 0.001
 
 _INODE_MASK = 2**63 - 1
 """Messages have signed numbers."""
@@ -45,6 +47,7 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
         changed_ns=found.st_ctime_ns,
         is_local=file_systems.is_local(f"{folder}/"),
         is_empty=_is_empty(folder),
+        booted_at=_booted_at(),
     )
     if marker:
         token = os.urandom(_TOKEN_BYTES)
@@ -70,7 +73,8 @@ def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
     is_same_host = socket.gethostname() == identity.host
     if not identity.boot:
         return is_same_host
-    may_export = is_same_inode and not identity.is_local
+    is_bind_mount = found.st_dev == identity.device and abs(_booted_at() - identity.booted_at) < _SAME_BOOT_S
+    may_export = is_same_inode and (is_bind_mount or not identity.is_local)
     if file_systems.is_local(os.fsdecode(identity.path)) and not (is_same_host or may_export):
         return False
     if identity.marker:
@@ -116,6 +120,13 @@ def _is_empty(folder: str) -> bool:
 @cache
 def _boot() -> str:
     return control_groups.read("/proc/sys/kernel/random", "boot_id").strip() or socket.gethostname()
+
+
+def _booted_at() -> float:
+    """The largest of several readings, because the process may be preempted between the two clocks."""
+    if not hasattr(time, "CLOCK_BOOTTIME"):
+        return 0.0
+    return max(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) for _ in range(3))
 
 
 def _mount_namespace() -> int:

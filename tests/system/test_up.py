@@ -233,7 +233,8 @@ def test_down_dismisses_a_lost_host(hosts: Hosts) -> None:
     cut_power(lab2)
     eventually(lambda: "lost_node" in lab1.run("meshflow status -o json").stdout, "a warning")
     lab1.run("meshflow down lab2")
-    assert "lab2" not in lab1.run("meshflow status").stdout
+    assert "lost_node" not in lab1.run("meshflow status -o json").stdout
+    assert "lab2" not in lab1.run("meshflow nodes").stdout  # In `status`, it may be the owner of earlier runs.
 
 
 def cut_power(*hosts: Host) -> None:

@@ -21,7 +21,7 @@ def network_disk(monkeypatch):
 
 
 def of_other_host(folder, marker=MARKER, **changes):
-    return replace(identify(str(folder), marker), **{"host": "lab1", "boot": "other"} | changes)
+    return replace(identify(str(folder), marker), **{"host": "lab1", "boot": "other", "booted_at": 1.0} | changes)
 
 
 def replace_by(folder, other):
@@ -53,6 +53,10 @@ def test_a_copy_that_was_made_during_the_run_is_another_folder(folder, is_local)
 def test_the_server_of_a_network_disk_sees_the_folder_but_a_cloned_disk_differs(folder):
     assert sees(of_other_host(folder, is_local=False))
     assert not sees(of_other_host(folder, is_local=True))
+
+
+def test_a_container_with_its_own_boot_id_sees_a_bind_mount(folder):
+    assert sees(replace(identify(str(folder), MARKER), host="container", boot="own"))
 
 
 def test_after_a_reboot_a_host_tells_its_folder_from_the_mount_point(folder):
