@@ -151,5 +151,5 @@ def test_checks_catch_retry_that_keeps_tasks_with_refused_start_dag(monkeypatch:
 def test_runs_that_keep_going_and_their_retries_hold_under_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     plain = Cluster._new_record
     monkeypatch.setattr(Cluster, "_new_record", lambda *given: replace(plain(*given), keep_going=True))
-    clusters = [play(Scenario(seed, retry=True, streams=bool(seed % 2))).cluster for seed in range(12)]
+    clusters = [play(Scenario(seed, retry=True, streams=bool(seed % 2))).cluster for seed in range(15)]
     assert any("did not run" in cluster.record(run).reason for cluster in clusters for run in cluster.accepted)

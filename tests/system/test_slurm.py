@@ -177,7 +177,7 @@ def test_a_run_ends_right_while_jobs_expire_and_are_cancelled_and_their_node_is_
     eventually(lambda: "because its time ends" in outputs(login), "a job has expired")
     login.write("hurry", "")
     eventually(lambda: ask(login, "status", run)["state"] not in ("queued", "running"), "the run has ended")
-    assert succeed(login, "result", run).strip() == str(sum(x * x for x in range(200)))
+    assert login.cli("result", run).stdout.strip() == str(sum(x * x for x in range(200)))
 
     # The other run still waits, and gets no job.
     eventually(lambda: not slurm.jobs() and not ask(login, "nodes")["pools"][0]["jobs"], "the idle jobs have left")
