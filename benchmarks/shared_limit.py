@@ -144,11 +144,13 @@ def _figures(visits: list[tuple[float, float]], killed_at: float) -> tuple[Figur
     # At the full rate, a request follows the tenth before it after exactly one second.
     cycles = [later - earlier for part in parts for earlier, later in zip(part, part[_PER_SECOND:], strict=False)]
     return (
-        Figure("requests", "", (len(starts),)),
-        Figure("most requests at once", "", (_most_at_once(visits),), f"<= {_COUNT}"),
-        Figure("most requests in a second", "", (_most_at_once((at, at + 1) for at in starts),), f"<= {_PER_SECOND}"),
-        Figure("rate used outside the takeover", "%", (100 * len(cycles) / sum(cycles),), ">= 90"),
-        Figure("longest pause", "s", (max(later - earlier for earlier, later in pairwise(starts)),)),
+        Figure("requests, in all", "count", (len(starts),)),
+        Figure("requests, most at once", "count", (_most_at_once(visits),), f"<= {_COUNT}"),
+        Figure(
+            "requests, most in a second", "count", (_most_at_once((at, at + 1) for at in starts),), f"<= {_PER_SECOND}"
+        ),
+        Figure("rate used, outside the takeover", "%", (100 * len(cycles) / sum(cycles),), ">= 90"),
+        Figure("longest pause, in all", "s", (max(later - earlier for earlier, later in pairwise(starts)),)),
     )
 
 

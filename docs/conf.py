@@ -119,6 +119,9 @@ def correct_return_type(app, kind, name, value, options, parameters, returned) -
 
 def shorten_types(app, document: nodes.document) -> None:
     for signature in document.findall(addnodes.desc_signature):
+        for link in list(signature.findall(addnodes.pending_xref)):
+            if link["reftarget"] == "type":  # This is the built-in class, not an attribute with its name.
+                link.parent.replace(link, nodes.Text("type"))
         for node in list(signature.findall(nodes.Text)):
             text = node.astext()
             for pattern, replacement in RAW_TYPES.items():

@@ -66,7 +66,7 @@ def _own_modules_only(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in others:
             patch.delitem(sys.modules, name)
-        for module in ("program", "script"):
+        for module in ("script", "snapshot_builder"):
             patch.setattr(f"meshflow.sources.{module}.take_snapshot", _take_snapshot)
         yield
 

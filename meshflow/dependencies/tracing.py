@@ -18,15 +18,18 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache, wraps
 from pathlib import PurePath
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
-from meshflow.dependencies import commands, states, strace_log
+from meshflow.dependencies import commands, states
 from meshflow.dependencies.named_files import is_file, read_text
 from meshflow.dependencies.paths import CodeVersion, dependency_name, is_of_system, with_parents
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
 from meshflow.protocol.outcomes import Note, Topic
+
+if TYPE_CHECKING:
+    from meshflow.dependencies.strace_log import Accesses
 
 _LAUNCHER = "meshflow-trace"
 _DELEGATING = ("docker", "podman", "apptainer", "singularity", "srun", "sbatch", "qsub", "bsub", "ssh", "systemd-run")
@@ -48,6 +51,8 @@ def _launcher(strace: str, log: IO[str], folder: str, *, has_input: bool) -> lis
     the first two. So the standard error passes it as the standard input, if this is free."""
     hidden, restored = ("", "") if has_input else (" 0>&2 2>/dev/null", " 2>&0 </dev/null")
     path = f"/proc/{os.getpid()}/fd/{log.fileno()}"  # The log has no name, so that a killed task leaves none.
+    from meshflow.dependencies import strace_log  # Few tasks are traced.
+
     start = f'echo "$$ {strace_log.start_of(folder)}" >>{path} && exec "$@"{hidden}'
     traced = [strace, "-D", *strace_log.OPTIONS, "-o", path, "/bin/sh", "-c", f'exec "$@"{restored}', "sh"]
     return ["/bin/sh", "-c", start, _LAUNCHER, *traced]
@@ -140,6 +145,8 @@ class Trace:
     def finish(self) -> None:
         """Add what the programs have used to the recording."""
         with self._log:
+            from meshflow.dependencies import strace_log  # Few tasks are traced.
+
             found = strace_log.read_log(self._log)
         events, used = self._recording.events, [*self._dependencies(found)]
         declared = tuple(f"/{each.name}" for each in events if each.kind is Kind.INPUT)
@@ -160,7 +167,7 @@ class Trace:
         undeclared = [Note(Topic.UNDECLARED, path) for path in self._undeclared[:_NOTED_FILES]]
         return undeclared + [Note(Topic.UNTRACED, gap) for gap in gaps]
 
-    def _dependencies(self, found: strace_log.Accesses) -> Iterator[Dependency]:
+    def _dependencies(self, found: "Accesses") -> Iterator[Dependency]:
         recording = self._recording
         changed = {path for path in found.written if not recording.is_older(path)}
         parents = {os.path.dirname(path) for path in changed}
@@ -196,7 +203,7 @@ def _is_software(path: str) -> bool:
     return ".so" in PurePath(path).suffixes or any(map(os.path.exists, marks))
 
 
-def _problems(found: strace_log.Accesses) -> Iterator[Dependency]:
+def _problems(found: "Accesses") -> Iterator[Dependency]:
     for obstacle in filter(None, map(_obstacle, found.started)):
         yield Dependency(Kind.UNKNOWN, obstacle)
     if found.gap:
@@ -209,7 +216,7 @@ def _interpreters(programs: Mapping[str, None]) -> list[str]:
     return [word for line in lines if line.startswith("#!") for word in line[2:].split()[:1]]
 
 
-def _listed(found: strace_log.Accesses) -> list[str]:
+def _listed(found: "Accesses") -> list[str]:
     """The listed folders, without those from which Python has imported. Each new file in them would count."""
     modules = {os.path.dirname(path) for path in found.read if path.endswith((".py", ".so"))}
     with_modules = {*modules, *map(os.path.dirname, modules), *CodeVersion.active().roots}

@@ -53,7 +53,7 @@ from meshflow.node.store_locator import GivenStore, StoreLocator, StoreOptions
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
-from meshflow.protocol.client_messages import AskStatus, NodeStatus
+from meshflow.protocol.client_messages import AskStatus, Incident, NodeStatus
 from meshflow.protocol.member import Destination, Endpoints, Member, Status, upgrade_steps
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
@@ -68,7 +68,6 @@ from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
 
 if TYPE_CHECKING:
-    from meshflow.core.mesh_health import Diagnose
     from meshflow.protocol.pools import Pool
 
 _LOG = logging.getLogger("meshflow.node")
@@ -149,7 +148,7 @@ class NodeOptions(Struct):
     """These two are those of the node that this one replaces. The port is used unless `bind` names one."""
     given_store: GivenStore | None = None
     """The store for runs. The keys of the keyspace stay in that of `store_url`."""
-    diagnose: "Diagnose | None" = None
+    diagnose: Callable[[Sequence[NodeStatus]], Sequence[Incident]] | None = None
     """Finds the problems of the mesh, as `status` does. None: the node does not watch the health of its mesh."""
 
 

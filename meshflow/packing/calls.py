@@ -16,9 +16,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import CoroutineType, MethodType, TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from meshflow.core.caller.call_batches import Repeats
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import short_digest
 from meshflow.interpreter import misfit, python_version
@@ -36,12 +35,15 @@ from meshflow.protocol.outcome_adapter import call_error, read_call_outcome
 from meshflow.protocol.outcomes import Cause, Note, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.structs import replace
-from meshflow.sources import importer, notebook
+from meshflow.sources import importer
 from meshflow.sources.program import ProgramContext, load_context, make_trailer, read_trailer
 from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.error_analysis import classify_error, foreign_text, permission_remark, program_of
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
+
+if TYPE_CHECKING:
+    from meshflow.core.caller.call_batches import Repeats
 
 _MAX_CODE_BYTES = 256 * 1024
 _HOST = socket.gethostname()
@@ -420,7 +422,7 @@ def buffered_results(progress: Progress, count: int) -> list[Any]:
 
 
 def flat_results(
-    function: Callable[..., object], packed: bytes, repeats: Repeats | None = None
+    function: Callable[..., object], packed: bytes, repeats: "Repeats | None" = None
 ) -> tuple[bytes | list[Any], Note | None]:
     """The results of calls that were packed by `pack_flat`, for `unpack_flat`: packed in the same way, or as a list if
     they are too large for one blob. And a note if there are errors. Raises Terminated, or OSError without memory."""
@@ -531,6 +533,8 @@ def _load_error(data: bytes, message: str, text: str) -> BaseException:
 
 def with_remote_traceback(error: BaseException, text: str) -> BaseException:
     """The error, with its traceback from another process as its cause."""
+    from meshflow.sources import notebook  # Only clients need it.
+
     cause = RemoteTraceback(notebook.with_cell_names(_FRAME_WITHOUT_CODE.sub(_add_source_line, text)))
     BaseException.__setattr__(error, "__cause__", cause)  # The error may be a frozen dataclass.
     BaseException.__setattr__(error, "__traceback__", notebook.frames_of(text))

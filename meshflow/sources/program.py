@@ -29,7 +29,6 @@ from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
 from meshflow.sources.snapshot import Snapshot
-from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import PinnedFile, imports_of, pin_file
 from meshflow.sources.state import module_values, settings, unsent
 from meshflow.sources.state.changed_values import ProgramValues
@@ -118,6 +117,8 @@ def _snapshot(
         script = Path(file).resolve()
         spec = sys.modules[MAIN].__spec__
         folders = [str(script.parents[0 if spec is None else spec.name.count(".")])]
+    from meshflow.sources.snapshot_builder import take_snapshot  # Task processes save its memory.
+
     found = take_snapshot(script, folders, modules, include_all=include_all, only_imported=only_imported, pinned=pinned)
     is_script_only = not include_all and {*found.paths.values()} == {str(script)}
     if not found.digests or (is_script_only and not _may_spawn(str(script))):

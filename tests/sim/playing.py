@@ -3,7 +3,7 @@
 from meshflow.testing.sim.scenario import Scenario, Simulation
 from meshflow.testing.sim.violation import Violation
 
-VARIED = range(40)
+VARIED = range(80)
 """Seeds that catch broken variants, and pass without."""
 
 

@@ -155,7 +155,7 @@ def test_files_are_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
         code._until, code._stamp = 0.0, None
         before = code.trailer(main.call)
     with monkeypatch.context() as patched:
-        patched.delattr(program, "take_snapshot")
+        patched.delattr("meshflow.sources.snapshot_builder.take_snapshot")
         code._until = 0.0
         assert code.trailer(main.call) == before
     (tmp_path / NAME / "new.py").write_text("")

@@ -165,7 +165,7 @@ def test_workflow_defined_without_file_runs(mesh: RealMesh) -> None:
 
 
 def test_documented_examples_run(mesh: RealMesh) -> None:
-    flow, program, mapped, _ = BLOCKS
+    flow, program, mapped = BLOCKS
     mesh.write("flow.py", flow)
     told = mesh.cli("run", "flow", "scans=5")
     assert "report | 100 on local" in told.stdout + told.stderr

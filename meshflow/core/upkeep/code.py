@@ -18,14 +18,13 @@ from meshflow.protocol import catalog
 from meshflow.protocol.catalog import SCHEDULES, SNAPSHOTS
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, PutBlob, Request
+from meshflow.protocol.stored_blobs import FILES as FILES
 
 T = TypeVar("T")
 
 Steps = Generator[tuple[Request, ...], Sequence[object], T]
 """A part of a cleaning. It yields requests, and receives their answers."""
 
-FILES = "files"
-"""The blob with all files, in the form of `sources/snapshot.py`."""
 
 DIGESTS = "digests"
 """The blob with the digest of each file."""

@@ -14,16 +14,12 @@ from collections.abc import Sequence
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.requests import CreateRun, GetBlob, PutBlob
+from meshflow.protocol.stored_blobs import ANSWER_S as ANSWER_S
+from meshflow.protocol.stored_blobs import MAX_RESULT_BYTES as MAX_RESULT_BYTES
 
 PERIOD_S = 15 * 86400.0
 """The time during which one generation gets new results. Results that were not used for 15 to 30 days are removed."""
 
-MAX_RESULT_BYTES = 64 * 1024 * 1024
-"""Larger results are kept in parts (`protocol/parts.py`), because they do not fit into a message."""
-
-ANSWER_S = 10.0
-"""If there is no answer within this time, the task or call runs without it. The time is longer than a busy host needs,
-and short compared to the work that a result may save."""
 
 _PREFIX = "cac4e00000000000"
 """The beginning of the ids of generations. The ids of runs are random, and do not begin like this."""

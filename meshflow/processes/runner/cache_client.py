@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
-from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
 from meshflow.dependencies.check import View, first_change, own_view
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import CodeVersion, encode_record
@@ -30,6 +29,7 @@ from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import Answer, GetBlob, GetField, PutBlob
+from meshflow.protocol.stored_blobs import MAX_RESULT_BYTES
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
 from meshflow.system.memory_file import MemoryFile, write_memory_file

@@ -29,6 +29,9 @@ from meshflow.sources import importer
 from meshflow.system import file_systems
 from meshflow.volumes import run_folders
 
+NOTE_S = 2.0
+"""The longest time for which `own_copy_note` may keep a result waiting for the store."""
+
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
 _NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
@@ -110,6 +113,8 @@ class FolderCheck:
         self._run = ""
         self._spec: WorkflowSpec | None = None
         """The last run that was asked for, and its workflow."""
+        self._run_without_note = ""
+        """A run that was submitted on this host, or about which the store has not answered."""
 
     def apply(
         self, ended: AttemptEnd, chosen: str, run: RunId, ask: Callable[[Request], Answer], *, error_text: str = ""
@@ -117,13 +122,6 @@ class FolderCheck:
         """The outcome, with a note if it needs one. `chosen` is the folder in which the task should start, if any.
         `error_text` is the `foreign_text` of its failure, if the paths in that text refer to this folder."""
         outcome = ended.outcome
-        record, roots = ended.dependencies, importer.active.origin.roots if importer.active else ()
-        # A quick test, as in `may_have`: a record that is not compressed has its paths as texts of JSON.
-        may_name_project = roots and (
-            record[:1] not in b"[" or encode_basestring_ascii(roots[0])[:-1].encode() in record
-        )
-        if may_name_project and (note := self._own_copy_note(record, run, ask)):
-            outcome = outcome.with_notes([note])
         may_miss = error_text and (outcome.cause is Cause.COMMAND_FAILED or _MISSING.search(error_text))
         if may_miss and WORKING_FOLDER in error_text:
             return outcome.with_remark(_OF_EARLIER_STEP)
@@ -148,18 +146,23 @@ class FolderCheck:
         outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
-    def _own_copy_note(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> Note | None:
+    def own_copy_note(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> Note | None:
         """The note for a task that has used the project's path on another host than the submitter's. If the run has
         bound the folder, `task_folders.py` compares the files instead."""
-        if importer.active is None or (run == self._run and not self._remote_project(run, ask)):
+        roots, bound = importer.active.origin.roots if importer.active else (), run_folders.active
+        # A quick test, as in `may_have`: a record that is not compressed has its paths as texts of JSON.
+        may_name_project = roots and (
+            record[:1] not in b"[" or encode_basestring_ascii(roots[0])[:-1].encode() in record
+        )
+        if not may_name_project or run == self._run_without_note:
             return None
-        roots, bound = importer.active.origin.roots, run_folders.active
         for each in decode(record).dependencies:
             if not each.name.startswith(roots) or not run_folders.is_used_path(each):
                 continue
             if bound and bound.binds(each.name):
                 continue
             if not (project := self._remote_project(run, ask)):
+                self._run_without_note = run
                 break
             if f"{each.name}/".startswith(f"{project}/") and file_systems.is_local(each.name):
                 host = os.uname().nodename

@@ -20,8 +20,6 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from itertools import starmap
 from pathlib import Path
 
-from meshflow.core.upkeep.code import FILES
-from meshflow.core.upkeep.result_generations import ANSWER_S
 from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreRefusal, StoreUnavailable
@@ -60,6 +58,7 @@ from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
+from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.sources import importer
 from meshflow.store.base import perform_steps

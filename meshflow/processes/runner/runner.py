@@ -52,7 +52,7 @@ from meshflow.processes.runner import cache_client, calls, exit, grant, limited,
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.failures import failure_outcome, format_message
-from meshflow.processes.runner.folder_note import FolderCheck
+from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
@@ -388,6 +388,9 @@ class TaskRunner:
         if (ended.dependencies or error_text) and (bundle := self._bundles.get(job.payload)) is not None:
             ask = TaskClient(self._link, number).ask
             run = workflow_of(job.attempt.run)
+            ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
+            if note := self._folder_check.own_copy_note(ended.dependencies, run, ask_briefly):
+                ended = replace(ended, outcome=ended.outcome.with_notes([note]))
             ended = replace(
                 ended, outcome=self._folder_check.apply(ended, bundle.folder, run, ask, error_text=error_text)
             )

@@ -13,7 +13,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from fractions import Fraction
 from functools import lru_cache
 from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
@@ -37,7 +36,7 @@ from meshflow.sources.state.module_values import (
 )
 from meshflow.sources.state.mutations import MutationDetector, attributes, is_array
 
-_IMMUTABLE = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
+_IMMUTABLE = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal)
 """The types of values that nobody can change, only replace."""
 _CONTAINERS = (list, dict, set, tuple, deque)
 _METHODS = (FunctionType, staticmethod, classmethod, property)
@@ -116,7 +115,7 @@ class WatchedModule:
         self._contents = {
             name: MutationDetector([value], _MAX_ARRAY_BYTES)
             for name, value in self._values.items()
-            if not issubclass(type(value), (*_IMMUTABLE, *_METHODS, type))
+            if not issubclass(type(value), (*_immutable_types(), *_METHODS, type))
         }
         parts = [] if code is None else [code, *(each for each in code.co_consts if isinstance(each, CodeType))]
         self._constants = {id(each): each for part in parts for each in part.co_consts}
@@ -144,7 +143,7 @@ class WatchedModule:
         return _dump_values(self._module, found)
 
     def _is_computed(self, name: str, value: object) -> bool:
-        if issubclass(type(value), _IMMUTABLE):
+        if issubclass(type(value), _immutable_types()):
             return id(value) not in self._constants
         if any(each.__module__ == "pydantic_settings.main" for each in type(value).__mro__):  # It reads all variables.
             return True
@@ -170,7 +169,9 @@ def _pickle_value(value: object, *, is_new: bool = False, is_needed: bool = True
         pickled = pickler.dump_with(pickler.FunctionPickler, value)
     except Exception:  # A user's __reduce__ may raise anything.
         return None
-    return Value(pickled, is_array(value) or (isinstance(value, _IMMUTABLE) and not _is_data(value)), is_new, is_needed)
+    return Value(
+        pickled, is_array(value) or (isinstance(value, _immutable_types()) and not _is_data(value)), is_new, is_needed
+    )
 
 
 def _dump_values(module: ModuleType, found: dict[str, Value | None]) -> bytes:
@@ -239,7 +240,12 @@ def _is_defined_in_program(value: object) -> bool:
 def _is_simple(value: Any, depth: int = 3) -> bool:
     """Whether a copy is as good as the value."""
     kind = type(value)
-    if value is None or issubclass(kind, (*_IMMUTABLE, Enum)) or is_array(value) or random_streams.is_generator(value):
+    if (
+        value is None
+        or issubclass(kind, (*_immutable_types(), Enum))
+        or is_array(value)
+        or random_streams.is_generator(value)
+    ):
         return True
     if issubclass(kind, (FunctionType, type)):
         return (
@@ -381,3 +387,9 @@ class ProgramValues:
         self.generators = random_streams.seeded_streams(generators)
         self._changes, self._contents = pickler.dumps(self._by_module), contents
         return self._changes
+
+
+def _immutable_types() -> tuple[type, ...]:
+    """A process that has not imported `fractions` has no such value, and saves the memory."""
+    fraction = getattr(sys.modules.get("fractions"), "Fraction", None)
+    return (*_IMMUTABLE, fraction) if isinstance(fraction, type) else _IMMUTABLE
