@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import fcntl
 import getpass
+import glob
 import json
 import os
 import re
@@ -357,7 +358,7 @@ def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = F
     temporary = noted(folder).get("temporary")
     if was_there:
         shutil.rmtree(folder)
-    if was_there and not keeps_roster and not [*state.glob("up/nodes/*")]:
+    if was_there and not keeps_roster and not _find(state, "up/nodes/*"):
         shutil.rmtree(state / "up" / "hosts", ignore_errors=True)
     if is_last and os.path.exists(key_note(mesh)):
         for path in filter(os.path.exists, (state / "mesh.key", key_note(mesh))):
@@ -374,14 +375,19 @@ def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = F
                 for each in rest:
                     each.unlink()
             _remove_if_empty(runtime.parent)
-        if is_last or not [*state.glob("up/*/*"), *state.glob("*.sqlite")]:  # Otherwise hosts share the folder.
+        if is_last or not (_find(state, "up/*/*") or _find(state, "*.sqlite")):  # Otherwise hosts share the folder.
             shutil.rmtree(state / "code", ignore_errors=True)
-            for certificate in state.glob("store-*.pem"):  # They open the replicas, and follow from the key.
+            for certificate in _find(state, "store-*.pem"):  # They open the replicas, and follow from the key.
                 with suppress(FileNotFoundError):
                     certificate.unlink()
     for parent in (state / "up" / "nodes", state / "up" / "hosts", state / "up", state, state.parent):
         _remove_if_empty(parent)
     return was_there
+
+
+def _find(folder: Path, pattern: str) -> list[Path]:
+    """Unlike `Path.glob`, this does not fail if a host with the same home removes a folder meanwhile."""
+    return [*map(Path, glob.glob(os.path.join(glob.escape(str(folder)), pattern)))]
 
 
 def _has_other_hosts(runtime: Path) -> bool:
