@@ -79,8 +79,9 @@ def spool_files(mesh: RealMesh) -> list[os.stat_result]:
 
 
 def named_files(mesh: RealMesh) -> list[str]:
-    """What has a name in the folder of the state."""
-    return sorted(path.name for path in (mesh.folder / "state").rglob("*") if path.is_file())
+    """What has a name in the folder of the state, besides the health record, which nodes write at any time."""
+    names = [path.name for path in (mesh.folder / "state").rglob("*") if path.is_file()]
+    return sorted(name for name in names if "health" not in name)
 
 
 def assert_complete(mesh: RealMesh, run: RunHandle) -> None:
