@@ -24,7 +24,7 @@ from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
 
-PAGE = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/files.md").read_text(), re.MULTILINE | re.DOTALL)
+INTRO, *PAGE = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/files.md").read_text(), re.MULTILINE | re.DOTALL)
 
 PROGRAMS = {
     "denoise": 'tr a-z A-Z < "$1"',
@@ -145,6 +145,12 @@ def test_a_retry_finds_new_and_changed_files_without_a_cache(client: Client, lab
     second = ended(first.retry())
     assert executed(second) == ["clean 0", "clean b", "fit 0", "fit b", "table"]
     assert (lab / "table.json").read_text() == "0.5 NEW\n0.5 ONE\n0.5 CHANGED\n0.5 THREE\n"
+
+
+def test_the_first_example_counts_lines_beside_its_script(client: Client, lab: Path) -> None:
+    (script := lab / "lines.py").write_text(INTRO)
+    ended(client.submit(script))
+    assert [(lab / f"lines/{name}.txt").read_text() for name in "ab"] == ["1 raw/a.csv\n", "1 raw/b.csv\n"]
 
 
 def test_functions_with_files(submit: Submit, lab: Path) -> None:
