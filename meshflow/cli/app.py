@@ -57,7 +57,7 @@ COMMANDS = {
     "explain": Entry("explain:explain", "Tell why a run or a task waits or failed, and what helps.", SEE),
     "nodes": Entry("nodes:nodes", "List the nodes of the mesh and their work.", SEE),
     "logs": Entry("logs:logs", "Show the output of the tasks of a run.", SEE),
-    "web": Entry("web:web", "Serve a page that shows the mesh, and submits workflows.", SEE),
+    "web": Entry("web:web", "Serve the dashboard, to follow and submit runs.", SEE),
     "report": Entry("report:report", "Write one HTML file that shows a run, also offline.", SEE),
     "result": Entry("result:result", "Print the result of a run or of one of its tasks.", SEE),
     "files": Entry("files:files", "List the files that the steps of a run have made.", SEE),

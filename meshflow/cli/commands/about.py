@@ -12,7 +12,7 @@ from meshflow.core.reasons import CODES
 from meshflow.version import __version__
 
 JSON_HELP = """\
-With -o json a command prints one document, and with --follow one document per line.
+With -o json a command prints one object, and with --follow one object per line.
 
   kind, v, id   are in every object; v changes only if programs that read it would break, not for new keys
   lists         are objects: {"kind": "runs", "v": 1, "id": null, "items": [...]}

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     is_flag=False,
     flag_value=PORT,
     metavar="[PORT]",
-    help=f"Serve the page of the mesh, too, as `meshflow web` does.  [default port: {PORT}]",
+    help=f"Also serve the dashboard, as `meshflow web` does.  [default port: {PORT}]",
 )
 @click.option("--quiet", is_flag=True, help="Log warnings only.")
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Format of the log.")

@@ -62,7 +62,7 @@ def schedule() -> None:
     help="For times at which no node was up: one run for all of them, no run, or one for each of the last 100.",
 )
 @click.option("--no-overlap", is_flag=True, help="Do not start a run before the previous one has ended.")
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of completed runs.")
 @keep_going_option
 @placement_options
 @environment_option
@@ -129,7 +129,7 @@ def add(
     metavar="N",
     help="The most runs that are open at a time.",
 )
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of completed runs.")
 @keep_going_option
 @placement_options
 @environment_option

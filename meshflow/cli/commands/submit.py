@@ -22,7 +22,7 @@ from meshflow.cli.submission import load_submission
 @command("submit")
 @workflow_arguments
 @waiting_options
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of a completed run.")
 @keep_going_option
 @remake_option
 @trace_option

@@ -34,15 +34,15 @@ _WILDCARD_HOSTS = ("0.0.0.0", "::")
 @click.option("--token-file", type=click.Path(dir_okay=False), metavar="FILE", help="Keeps the token for restarts.")
 @click.option("--certificate", type=_FILE, metavar="FILE", help="For TLS, in PEM.")
 @click.option("--private-key", type=_FILE, metavar="FILE", help="Its key, in PEM.")
-@click.option("--open", "opens", is_flag=True, help="Open the page in a browser.")
+@click.option("--open", "opens", is_flag=True, help="Open the dashboard in a browser.")
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Format of the log.")
 @click.option("--until-eof", is_flag=True, hidden=True, help="Stop when stdin ends.")
 @mesh_options
 def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) -> None:
-    """Serve a page that shows the mesh: its runs, nodes and schedules, and a form to submit workflows.
+    """Serve the dashboard, which shows runs, nodes and schedules, and has a form to submit workflows.
 
-    By default, only this computer can open the page. If others can, it asks for a token. A --host needs a certificate;
-    behind a proxy, which has its own, give --url.
+    By default, only this computer can open the dashboard. Access from other computers requires a token.
+    --host requires a certificate; behind a proxy that provides TLS, use --url instead.
     """
     if IS_WINDOWS:  # Its workers inherit descriptors, and share one connection of ssh.
         raise NeedsLinux("`meshflow web`")
