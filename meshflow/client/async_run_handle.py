@@ -8,7 +8,7 @@ import inspect
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack, cast
 from weakref import WeakSet
@@ -23,7 +23,9 @@ from meshflow.queue.models import JobEvent
 from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription
+from meshflow.session.connection.waiters import OnPending
 from meshflow.session.runs.handle import RetryOptions, RetryPlan, RunHandle
+from meshflow.session.runs.prefetch import Prefetch
 from meshflow.session.runs.unserved_queues import QueueMonitor, check_intervals
 from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
@@ -131,19 +133,21 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
-        timeout_s = wait_s(timeout, timeout_s)
+        return await self._wait(wait_s(timeout, timeout_s))
+
+    async def _wait(self, timeout_s: float | None, on_pending: OnPending | None = None) -> State:
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._final_state()
+                return await self._final_state(on_pending)
         except TimeoutError:
             if timeout_s == 0 and (state := await self.state()).is_final:
                 return state
             raise _timeout(self.id, timeout_s) from None
 
-    async def _final_state(self) -> State:
+    async def _final_state(self, on_pending: OnPending | None) -> State:
         monitoring = asyncio.create_task(self._monitor_queues())
         try:
-            record = await self._client.ended(self.id)
+            record = await asyncio.wrap_future(self._client.connections.loop().wait(self.id, on_pending))
         finally:
             monitoring.cancel()
         self._blocking.record_end(record)
@@ -164,9 +168,10 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
 
     async def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
         """The result of a task that has ended, or of the run; as `RunHandle.result`."""
-        if task is None or timeout is not None:
-            await self.wait(timeout)
-        return await self._perform(partial(self._blocking.result, task, dag))
+        with closing(Prefetch(self._blocking, task, dag)) as prefetch:
+            if task is None or timeout is not None:
+                await self._wait(wait_s(timeout, None), prefetch.add)
+            return await self._perform(partial(self._blocking._load_result, task, dag, prefetch.take))
 
     async def rows(
         self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None
@@ -249,7 +254,13 @@ class AsyncPageRun(AsyncRunHandle):
     def _ipython_display_(self) -> None:
         print(repr(self))
 
-    async def _final_state(self) -> State:
+    async def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
+        """As `PageRun.result`."""
+        if task is None or timeout is not None:
+            await self.wait(timeout)
+        return await self._perform(partial(self._blocking.result, task, dag))
+
+    async def _final_state(self, on_pending: OnPending | None) -> State:
         pause_s, longest_s = _PAGE_POLL_S
         while not (state := await self.state()).is_final:
             await asyncio.sleep(pause_s)

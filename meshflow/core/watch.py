@@ -73,5 +73,7 @@ class Watchers:
 
     def forward(self, news: Watched, now: float) -> list[Send]:
         """Pass on news from another member."""
+        if news.pending is not None:
+            return [Send(peer, news) for peer in self.of(workflow_of(news.pending.run), now)]
         run = news.batch.run if news.batch is not None else news.output[0].run if news.output else RunId("")
         return self.notify(run, news.batch, news.output, now) if run else []

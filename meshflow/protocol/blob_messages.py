@@ -56,6 +56,8 @@ class AskBlob(Struct, tag=33):
     """From 0: the answer must contain the piece that begins here."""
     is_crawling: bool = False
     """Whether this only says that blobs from the receiver arrive very slowly. It gets no answer."""
+    is_prefetch: bool = False
+    """Whether the receiver may forward the blob while the blob arrives, and should not look for it in the store."""
 
 
 class BlobAt(Struct, tag=34):

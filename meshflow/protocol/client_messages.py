@@ -52,11 +52,26 @@ class Watch(Struct, tag=21):
     more effort than watching a small one."""
 
 
+class PendingResult(Struct):
+    """A large result that is being saved in the store. Its attempt may still be lost or superseded."""
+
+    run: RunId
+    """The dag run."""
+    key: str
+    size_bytes: int
+    node: NodeId
+    """The node that saves the result, and from which clients can download the result meanwhile."""
+    host: str
+    """The host name of that node."""
+    producer: NodeId
+
+
 class Watched(Struct, tag=22):
     """News for a watching client: a batch of the log, or output of a task. Missing parts can be read from the store."""
 
     batch: Batch | None
     output: tuple[WriteOutput, ...] = ()
+    pending: PendingResult | None = None
 
 
 class AskStatus(Struct, tag=23):

@@ -43,6 +43,11 @@ def value_key(attempt: Attempt, *, persist: bool) -> str:
     return f"{_PERSISTENT if persist else 'value/'}{attempt_key(attempt)}"
 
 
+def producer_of(key: str) -> int | None:
+    """The number of the task in a `value_key`; None: this is another key."""
+    return task_of(f"{key}/")
+
+
 def reuse_key(dag_run: str, mapped: str, row: str) -> str:
     """The key of the blob with the end that an instance had in the run before. `row` is a digest."""
     return f"value/reuse/{dag_run}/{mapped}/{row}"

@@ -22,14 +22,16 @@ from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.client_messages import PendingResult, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.jobs import Job
-from meshflow.protocol.keys import part_of, value_key
+from meshflow.protocol.keys import is_persistent, part_of, value_key
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import StoreThread
+from meshflow.store.value_files import MIN_FILE_BYTES
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover
 from meshflow.values.exchange import Exchange
@@ -78,6 +80,7 @@ class Blobs:
         self._node = node
         self._transport = transport
         self._shelf = shelf
+        self._large = large
         self._loop = loop
         self.exchange = Exchange(transport.me, transport.host, loop, self)
         """Exchanges blobs with other nodes."""
@@ -148,6 +151,7 @@ class Blobs:
             memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
             if (persist or must_store or self._shelf.is_full) and not is_calls(run):
                 self._cache_copy(run, key, memory_file)
+                self.announce(run, key, len(memory_file), self._transport.me)
                 self._store(run, key, then)
                 return
         except OSError as problem:
@@ -202,6 +206,22 @@ class Blobs:
         """An empty file for a blob of this size: in memory if there is room. Called in a thread."""
         return self._shelf.new_file(size_bytes)
 
+    def new_draft(self, size_bytes: int) -> MemoryFile | None:
+        """A file of this size that the store takes without a copy; None: there is none. Called in a thread."""
+        return self._large.new_draft(size_bytes)
+
+    def announce(self, run: RunId, key: str, size_bytes: int, producer: NodeId) -> None:
+        """Tell waiting clients of a large result that this node saves in the store. A client may wait at any node."""
+        if size_bytes < MIN_FILE_BYTES or not is_persistent(key) or not (me := self._node.membership.me).has_store:
+            return
+        news = Watched(None, pending=PendingResult(run, key, size_bytes, me.id, me.host, producer))
+        for member in self._node.membership.nodes():
+            if member.id != me.id:
+                self.send(member.id, news)
+        for effect in self._node.handle(me.id, news, self._loop.time()):
+            if isinstance(effect, Send):
+                self._transport.send(effect.to, effect.message)
+
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """Fetch a blob for another node, if this node has the store but not the blob: from its holder, or from the
         store."""
@@ -249,7 +269,7 @@ class Blobs:
         """Whether messages reach this node only through another one."""
         return node in self._node.membership.links.detours
 
-    def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
+    def send(self, node: NodeId, message: AskBlob | BlobAt | Watched) -> None:
         """Send a message, which may get lost."""
         routed = route(self._node.membership, Send(node, message))
         self._transport.send(routed.to, routed.message)

@@ -6,6 +6,9 @@ reached, the holder saves the value in the store. Calls do without the store: th
 messages, and so do those of a client, which has no port, and those behind a cut link. If the holder itself cannot be
 reached, a node with the store and with several networks fetches the value and passes it on.
 
+A value that is offered to the store is received straight into a file of the store, and is forwarded to waiting clients
+while it arrives.
+
 Invariants:
 1. Every request gets an answer: it is repeated as long as the holder exists, and then the value is searched elsewhere.
 2. A transfer is ended if the other side is gone, or if this node ends. So nothing waits for it.
@@ -13,6 +16,7 @@ Invariants:
 
 import asyncio
 import socket
+import sys
 from collections import Counter, deque
 from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
@@ -53,6 +57,9 @@ _SLOW_S = 30.0
 _CLOSED_S = 600.0
 """For this time, a port that could not be reached is not tried again."""
 
+_MAX_FORWARDS = AT_ONCE // 2
+"""An arriving value is forwarded to this number of clients, each of which occupies a thread. Further clients wait."""
+
 Then = Callable[[MemoryFile | None], None]
 
 
@@ -64,6 +71,12 @@ class ExchangeHost(Protocol):
 
     def new_file(self, size_bytes: int) -> MemoryFile:
         """An empty file for a blob of this size. Called in a thread. Raises OSError or MeshflowError."""
+
+    def new_draft(self, size_bytes: int) -> MemoryFile | None:
+        """A file of this size that the store takes without a copy; None: there is none. Called in a thread."""
+
+    def announce(self, run: RunId, key: str, size_bytes: int, producer: NodeId) -> None:
+        """Tell waiting clients of a blob that is arriving here for the store."""
 
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Then) -> None:
         """Fetch a blob for another node: from its holder, or from the store if it is here. None: this is not
@@ -103,6 +116,9 @@ class _BlobRequest(Struct, frozen=False):
     retry_timer: asyncio.TimerHandle | None = None
     connection: transfer.Connection | None = None
     """The connection over which the blob arrives; None: the holder has not answered."""
+    arrival: transfer.Arrival | None = None
+    """The data that arrives over that connection."""
+    forward_count: int = 0
     file: MemoryFile | None = None
     """The pieces that have arrived."""
     asked_bytes: int = 0
@@ -120,6 +136,10 @@ class _BlobRequest(Struct, frozen=False):
         return self.connection is not None or self.file is not None
 
     @property
+    def waits_for_disk(self) -> bool:
+        return self.arrival is not None and self.moved_bytes == len(self.arrival)
+
+    @property
     def moved_bytes(self) -> int:
         return self.connection.received_bytes if self.connection else len(self.file or b"") or self.taken_bytes
 
@@ -129,6 +149,9 @@ class _BlobRequest(Struct, frozen=False):
             self.retry_timer.cancel()
         if self.connection is not None:
             self.connection.abort()
+        if self.arrival is not None:
+            self.arrival.abort()
+            self.arrival = None
 
 
 class Exchange:
@@ -140,8 +163,8 @@ class Exchange:
         self._node = node
         self._requests: dict[int, _BlobRequest] = {}
         self._last_number = 0
-        self._busy: dict[tuple[NodeId, int], None] = {}
-        """The nodes and request numbers for which a blob is being fetched, or saved in the store."""
+        self._busy: dict[tuple[NodeId, int], AskBlob] = {}
+        """The requests for which a blob is being fetched, or saved in the store, by node and number."""
         self._fetchers = ThreadPoolExecutor(AT_ONCE, "meshflow-fetch")
         self._port = None if host is None else TicketPort(host, loop)
         self._fanout = Fanout(loop, self._on_request, self._refer, sends_once=host is None)
@@ -239,7 +262,7 @@ class Exchange:
         if request.connection is not None and self._node.has_detour(request.holder):
             self._turn_to(number, request.holder)
             return
-        if request.is_arriving or request.taken_bytes:
+        if (request.is_arriving and not request.waits_for_disk) or request.taken_bytes:
             request.sizes.append(request.moved_bytes)
         if len(request.sizes) > _CRAWL_ASKS and request.key in self.crawling:
             self._slow_until[request.holder] = self._loop.time() + _SLOW_S
@@ -311,7 +334,7 @@ class Exchange:
         elif answer.copy:
             request.referrer = request.referrer or request.origin or sender
             self._turn_to(answer.number, answer.copy)
-        elif answer.size_bytes:
+        elif 0 < answer.size_bytes <= sys.maxsize:
             self._connect(request, answer)
         else:
             request.is_stored = answer.is_stored
@@ -336,20 +359,33 @@ class Exchange:
 
     def _connect(self, request: _BlobRequest, answer: BlobAt) -> None:
         request.connection, host = transfer.Connection(), self._node.host_of(request.holder)
+        request.arrival = transfer.Arrival(answer.size_bytes)
+        is_offered = self._is_offered(request.key)
+        uses_draft = is_offered and not request.break_count  # The disk may have caused the break.
+        receive = partial(self._receive, request.connection, request.arrival, host, answer, uses_draft=uses_draft)
         try:
-            fetching = self._loop.run_in_executor(self._fetchers, self._receive, request.connection, host, answer)
+            fetching = self._loop.run_in_executor(self._fetchers, receive)
         except RuntimeError:  # A program that ends gets no further threads.
             self._on_broken(answer.number)
         else:
             fetching.add_done_callback(partial(self._received, answer.number, request.connection))
+            if is_offered:
+                self._node.announce(request.run, request.key, answer.size_bytes, request.holder)
 
-    def _receive(self, connection: transfer.Connection, host: str, answer: BlobAt) -> MemoryFile | None:
+    def _is_offered(self, key: str) -> bool:
+        """Whether this node fetches a blob in order to save the blob in the store."""
+        return any(ask.is_offered and ask.key == key for ask in self._busy.values())
+
+    def _receive(
+        self, connection: transfer.Connection, arrival: transfer.Arrival, host: str, answer: BlobAt, *, uses_draft: bool
+    ) -> MemoryFile | None:
         try:
-            memory_file = self._node.new_file(answer.size_bytes)
-            connection.receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, memory_file)
+            draft = self._node.new_draft(answer.size_bytes) if uses_draft else None
+            arrival.begin(draft or self._node.new_file(answer.size_bytes), is_draft=draft is not None)
+            connection.receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, arrival)
+            return arrival.finish()
         except (OSError, MeshflowError, ValueError, OverflowError):
             return None
-        return memory_file
 
     def _received(self, number: int, over: transfer.Connection, done: "asyncio.Future[MemoryFile | None]") -> None:
         memory_file = None if done.cancelled() else done.result()
@@ -367,7 +403,8 @@ class Exchange:
         if request.break_count > _DIRECT_ASKS or (request.referrer and not is_calls(request.run)):
             self._complete(number, None)
             return
-        request.is_for_store = not is_calls(request.run)
+        # If a part has arrived, the port works, and the holder of an offered blob may have no other way to the store.
+        request.is_for_store = not is_calls(request.run) and not (request.moved_bytes and self._is_offered(request.key))
         self._turn_to(number, request.holder)
 
     # --- giving ---
@@ -379,11 +416,13 @@ class Exchange:
             return
         if (sender, ask.number) in self._busy:
             if ask.is_offered and (arriving := self._arriving(ask.key)) is not None:
-                self._node.send(sender, BlobAt(ask.number, is_pending=True, start=max(1, arriving.moved_bytes)))
+                self._report_progress(sender, ask, arriving)
             return
         memory_file = self._node.find(ask.key)
         if memory_file is not None:
             self._serve(sender, ask, memory_file)
+        elif ask.is_prefetch:
+            self._forward(sender, ask)
         elif ask.key == TEST_VALUE:
             with suppress(OSError):  # No descriptor is left.
                 self._offer(sender, ask, write_memory_file([bytes(TEST_VALUE_BYTES)]))
@@ -393,9 +432,28 @@ class Exchange:
             arriving.followers[sender, ask.number] = ask
             self._refer(sender, ask, NO_NODE)
         else:
-            self._busy[sender, ask.number] = None
+            self._busy[sender, ask.number] = ask
             holder = sender if ask.is_offered else ask.holder
             self._node.fetch_for_peer(ask.run, ask.key, holder, partial(self._on_fetched, sender, ask))
+
+    def _report_progress(self, sender: NodeId, offer: AskBlob, arriving: _BlobRequest) -> None:
+        """Answer a repeated offer, and inform the clients that have begun to wait since the last one."""
+        taken_bytes = 0 if arriving.waits_for_disk else max(1, arriving.moved_bytes)  # A slow disk is no slow link.
+        self._node.send(sender, BlobAt(offer.number, is_pending=True, start=taken_bytes))
+        if arriving.arrival is not None:
+            self._node.announce(offer.run, offer.key, len(arriving.arrival), sender)
+
+    def _forward(self, sender: NodeId, ask: AskBlob) -> None:
+        """Let a client fetch a blob that is still arriving."""
+        arriving, answer = self._arriving(ask.key), BlobAt(ask.number)
+        if arriving is not None and arriving.arrival is not None and self._port is not None:
+            if arriving.forward_count >= _MAX_FORWARDS:
+                arriving.followers[sender, ask.number] = ask
+                return
+            arriving.forward_count += 1
+            with suppress(OSError):  # No port can be opened.
+                answer = BlobAt(ask.number, len(arriving.arrival), *self._port.offer(arriving.arrival))
+        self._node.send(sender, answer)
 
     def _arriving(self, key: str) -> _BlobRequest | None:
         """The request by which a blob arrives now. It waits for nobody else, so others may wait for it."""
@@ -442,7 +500,7 @@ class Exchange:
             del self._busy[sender, ask.number]
             self._node.send(sender, BlobAt(ask.number, is_stored=is_stored))
 
-        self._busy[sender, ask.number] = None
+        self._busy[sender, ask.number] = ask
         self._node.put_into_store(ask.run, ask.key, stored)
 
     def _offer(self, sender: NodeId, ask: AskBlob, memory_file: MemoryFile) -> None:

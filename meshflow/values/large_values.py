@@ -14,6 +14,7 @@ Invariants:
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -26,7 +27,7 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import StoreThread
-from meshflow.store.value_files import ValueFiles
+from meshflow.store.value_files import ValueFiles, new_draft
 from meshflow.system.memory_file import MemoryFile
 
 INLINE_BYTES = 64 * 1024
@@ -35,6 +36,9 @@ INLINE_BYTES = 64 * 1024
 _AT_ONCE_BYTES = 8 * 1024 * 1024
 """The maximum size of values that are being saved in the store at the same time. It is large enough for values of 100
 KB to share commits."""
+
+_MIN_DRAFT_BYTES = 32 * 1024 * 1024
+"""Smaller values are received into memory, because the next transfer would have to wait for the sync of a draft."""
 
 Callback = Callable[[Value | Refused], object]
 T = TypeVar("T")
@@ -75,6 +79,14 @@ class LargeValues:
             self._ask(run, key, data, then)
         else:
             self._waiting.append(_Waiting(run, key, self._backlog.put_value(data), len(data), then))
+
+    def new_draft(self, size_bytes: int) -> MemoryFile | None:
+        """A file for an arriving value that `put_file` takes without a copy; None: the value should go into memory.
+        Called in a thread."""
+        if size_bytes >= _MIN_DRAFT_BYTES and (files := self._files()) is not None:
+            with suppress(OSError):  # The disk is full, or has no files without a name.
+                return new_draft(files.folder, size_bytes)
+        return None
 
     def put_file(self, run: RunId, key: str, memory_file: MemoryFile, then: Callable[[bool], object]) -> None:
         """Save a value as a file of the store. `then` gets whether this was possible."""

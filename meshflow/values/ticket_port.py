@@ -17,7 +17,7 @@ from functools import partial
 
 from meshflow.protocol.structs import Struct
 from meshflow.system.memory_file import MemoryFile
-from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Connection
+from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Arrival, Connection
 
 AT_ONCE = 8
 """The maximum number of simultaneous transfers in each direction."""
@@ -56,7 +56,9 @@ class TicketPort:
         self._senders = ThreadPoolExecutor(AT_ONCE, "meshflow-send")
         self._sending: dict[Connection, None] = {}
 
-    def offer(self, memory_file: MemoryFile, then: Callable[[bool], object] = bool) -> tuple[int, bytes, bytes]:
+    def offer(
+        self, memory_file: MemoryFile | Arrival, then: Callable[[bool], object] = bool
+    ) -> tuple[int, bytes, bytes]:
         """Offer a value to the connection that sends a ticket. Returns the port, the ticket, and the key of the
         encryption. If a transfer begins, `then` gets whether it has sent everything.
 
@@ -154,7 +156,9 @@ class TicketPort:
         assert found is not None
         found.on_connect(pending.peer, found.key)
 
-    def _send(self, memory_file: MemoryFile, then: Callable[[bool], object], peer: socket.socket, key: bytes) -> None:
+    def _send(
+        self, memory_file: MemoryFile | Arrival, then: Callable[[bool], object], peer: socket.socket, key: bytes
+    ) -> None:
         connection = Connection(peer)
         self._sending[connection] = None
         sending = self._loop.run_in_executor(self._senders, connection.send, memory_file, key)

@@ -7,8 +7,10 @@ threads; `Connection.abort` ends them from outside.
 Source: AES-256-GCM (NIST SP 800-38D), with the number of the piece as nonce.
 """
 
+import os
 import socket
 import struct
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -30,11 +32,83 @@ _STALL_S = 10
 """If the other end accepts no data for this time, in seconds, or its host does not answer, it is regarded as dead. A
 sender may be silent for longer, because it may have many other transfers before this one."""
 
+_STEP_BYTES = 1024 * 1024
+"""An arriving value is passed on to its readers and to the disk in steps of this size."""
+
 _TIMEVAL = struct.Struct("ll")
 
 
 class CorruptData(OSError):
     """The received data differs from the sent data."""
+
+
+class Arrival:
+    """A value that one thread receives, and that other threads may forward meanwhile.
+
+    Readers get the last byte only after `finish`. So if the transfer or the disk fails, no reader has a whole value.
+    """
+
+    def __init__(self, size_bytes: int) -> None:
+        self._size_bytes = size_bytes
+        self._file: MemoryFile | None = None
+        self._is_draft = self._is_aborted = False
+        self._readable_bytes = 0
+        self._changed = threading.Condition()
+
+    def __len__(self) -> int:
+        return self._size_bytes
+
+    def begin(self, file: MemoryFile, *, is_draft: bool) -> None:
+        """Receive into an empty file, or into a draft of the store (`store/value_files.py`)."""
+        self._file, self._is_draft = file.part(0, 0) if is_draft else file, is_draft
+
+    def append(self, piece: memoryview) -> None:
+        """Add data at the end. Raises OSError if there is no room."""
+        assert self._file is not None
+        self._file.append(piece)
+        start, end = self._readable_bytes, len(self._file)
+        if start + _STEP_BYTES <= end < self._size_bytes:
+            self._publish(end)
+            if self._is_draft:  # The disk begins to write. Pages that are being written stay in the cache.
+                os.posix_fadvise(self._file.fileno, start, end - start, os.POSIX_FADV_DONTNEED)
+
+    def finish(self) -> MemoryFile:
+        """The complete value. A draft is on the disk now, and open only for reading.
+
+        Raises:
+            OSError: the disk has failed, or no descriptor is left.
+        """
+        assert self._file is not None
+        file = self._file
+        if self._is_draft:
+            os.fsync(file.fileno)
+            file = MemoryFile(os.open(f"/proc/self/fd/{file.fileno}", os.O_RDONLY), len(file))
+        self._publish(len(file))
+        return file
+
+    def abort(self) -> None:
+        """Let the readers fail, unless the value is complete."""
+        with self._changed:
+            self._is_aborted = self._readable_bytes < self._size_bytes
+            self._changed.notify_all()
+
+    def read_into(self, buffer: memoryview, start: int) -> None:
+        """Fill `buffer` with the content from `start`, as soon as that content has arrived.
+
+        Raises:
+            OSError: the value will not be complete, or cannot be read.
+        """
+        with self._changed:
+            while not self._is_aborted and self._readable_bytes < start + len(buffer):
+                self._changed.wait()
+        if self._is_aborted or self._file is None:
+            raise ConnectionAbortedError("the value has not arrived")
+        self._file.read_into(buffer, start)
+
+    def _publish(self, size_bytes: int) -> None:
+        with self._changed:
+            self._readable_bytes = size_bytes
+            self._changed.notify_all()
 
 
 class Connection:
@@ -43,16 +117,16 @@ class Connection:
     def __init__(self, peer: socket.socket | None = None) -> None:
         self.received_bytes = 0
         self._peer = peer
-        self._is_aborted = False
+        self.is_aborted = False
 
     def abort(self) -> None:
         """End the transfer with an error, if it is still running. May be called in any thread, at any time."""
-        self._is_aborted = True
+        self.is_aborted = True
         if self._peer is not None:
             with suppress(OSError):  # The socket is closed, or is not connected yet.
                 self._peer.shutdown(socket.SHUT_RDWR)
 
-    def send(self, memory_file: MemoryFile, key: bytes) -> None:
+    def send(self, memory_file: MemoryFile | Arrival, key: bytes) -> None:
         """Send a value to a connection that has sent its ticket, and close the connection.
 
         Raises:
@@ -71,7 +145,13 @@ class Connection:
                 peer.sendall(sealed[:count])
 
     def receive(
-        self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile | MemoryBuffer
+        self,
+        host: str,
+        port: int,
+        ticket: bytes,
+        key: bytes,
+        size_bytes: int,
+        into: MemoryFile | MemoryBuffer | Arrival,
     ) -> None:
         """Fetch a value of that size into an empty memory file.
 
@@ -105,7 +185,7 @@ class Connection:
         peer.setblocking(not IS_LINUX)  # Other systems do not let a write wait.
         with suppress(BlockingIOError):
             peer.connect(place)
-        if self._is_aborted:
+        if self.is_aborted:
             raise ConnectionAbortedError("the transfer was cut before it began")
 
 

@@ -59,6 +59,12 @@ class _Party:
     def new_file(self, size_bytes: int) -> MemoryFile:
         return write_memory_file([])
 
+    def new_draft(self, size_bytes: int) -> None:
+        """This party has no store."""
+
+    def announce(self, run: RunId, key: str, size_bytes: int, producer: NodeId) -> None:
+        """This party receives nothing for the store."""
+
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         then(None)
 

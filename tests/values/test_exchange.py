@@ -7,16 +7,20 @@ import socket
 import threading
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.store.value_files import new_draft
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import exchange as module
 from meshflow.values import handover, transfer
 from meshflow.values.exchange import Exchange
 from tests.patience import PATIENCE_S
+from tests.system.real_mesh import eventually
 
 RUN = RunId("run/a")
 DATA = os.urandom(1_000_001)
@@ -30,6 +34,8 @@ class Node:
         self.nodes = nodes
         nodes[self.id] = self
         self.blobs: dict[str, MemoryFile] = {}
+        self.drafts: Path | None = None
+        self.on_announce: Callable[[], object] = lambda: None
         self.stored: list[str] = []
         self.gateways: dict[NodeId, NodeId] = {}
         self.detours: list[NodeId] = []
@@ -43,6 +49,12 @@ class Node:
     def new_file(self, size_bytes: int) -> MemoryFile:
         """In memory."""
         return write_memory_file([])
+
+    def new_draft(self, size_bytes: int) -> MemoryFile | None:
+        return self.drafts and new_draft(self.drafts, size_bytes)
+
+    def announce(self, run: RunId, key: str, size_bytes: int, producer: NodeId) -> None:
+        self.on_announce()
 
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """From its holder only."""
@@ -333,4 +345,50 @@ def test_the_holder_learns_that_its_value_crawls_and_the_fetch_can_be_abandoned(
         finally:
             is_over.set()
 
+    play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+@pytest.mark.parametrize("fault", ["", "disk", "connection"])
+def test_client_gets_an_arriving_value_only_if_it_arrives_whole_and_the_store_gets_it_anyway(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    data, client_id = DATA * 3, NodeId("client")
+    answers: list[BlobAt] = []
+    download, read_into = transfer.Connection(), MemoryFile.read_into
+
+    class Source(MemoryFile):
+        breaks = fault == "connection"
+
+        def read_into(self, buffer: memoryview, start: int = 0) -> None:
+            if start > 2 * len(DATA):
+                eventually(lambda: download.received_bytes, "the client has the beginning")
+                if self.breaks:
+                    self.breaks = False
+                    raise OSError("the transfer breaks")
+            read_into(self, buffer, start)
+
+    def fail(_: int) -> None:
+        raise OSError("the disk fails")
+
+    def receive() -> bytes | None:
+        at, file = eventually(lambda: answers, "the client has a ticket")[0], write_memory_file([])
+        with suppress(OSError):
+            download.receive("127.0.0.1", at.port, at.ticket, at.key, at.size_bytes, file)
+            return file.flatten()
+        return None
+
+    async def story(holder: Node, store: Node) -> None:
+        whole, send = write_memory_file([data]), store.send
+        holder.blobs["a"], store.drafts = Source(whole.fileno, len(whole), whole=whole), tmp_path
+        store.send = lambda node, message: answers.append(message) if node == client_id else send(node, message)
+        store.on_announce = lambda: store.exchange.handle(client_id, AskBlob(1, RUN, "a", False, is_prefetch=True))
+        stored = asyncio.get_running_loop().create_future()
+        holder.exchange.offer_to_store(RUN, "a", store.id, stored.set_result)
+        assert await asyncio.to_thread(receive) == (None if fault else data)
+        assert await asyncio.wait_for(stored, PATIENCE_S)
+        assert (store.blobs["a"].flatten(), store.stored) == (data, ["a"])
+
+    if fault == "disk":
+        monkeypatch.setattr(os, "fsync", fail)
     play(story)

@@ -16,7 +16,7 @@ from meshflow.network.address import Address, parse_address
 from meshflow.network.problems import Unreachable
 from meshflow.protocol import parts
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.protocol.client_messages import AskStatus
+from meshflow.protocol.client_messages import AskStatus, PendingResult
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
@@ -60,12 +60,27 @@ class Fetcher:
         store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
         for member in dict.fromkeys(first + store_nodes[:1]):
             answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
-            found = self._receive(*answer) if isinstance(answer, tuple) else answer
+            found = self._receive(*answer, Connection()) if isinstance(answer, tuple) else answer
             if found is not None and len(found) == value.size_bytes:
                 return found
             if member.id == value.holder and answer is not None:
                 self._request(member, AskBlob(1, run, value.blob, is_for_store=True))
         return self._read(workflow_of(run), value.blob)
+
+    def prefetch(self, result: PendingResult, over: Connection, *, as_bytes: bool) -> bytes | MemoryFile | None:
+        """A result that the store is still saving; None: the download has failed, or `over` was aborted. `as_bytes`:
+        the value must not occupy a descriptor.
+
+        Raises:
+            MemoryError, OSError: there is no room for the value.
+        """
+        local = [each for each in self._members if each.id == result.producer and each.host == socket.gethostname()]
+        for member in local or [each for each in self._members if each.id == result.node]:
+            answer = self._request(member, AskBlob(1, result.run, result.key, False, is_prefetch=True), over)
+            found = self._receive(*answer, over, as_bytes=as_bytes) if isinstance(answer, tuple) else answer
+            if found is not None and len(found) == result.size_bytes:
+                return found.flatten() if as_bytes and isinstance(found, MemoryFile) else found
+        return None
 
     def _read(self, run: RunId, key: str) -> bytes | MemoryFile | None:
         (answer,) = self._store.perform([GetBlob(run, key)])
@@ -77,14 +92,17 @@ class Fetcher:
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
 
-    def _request(self, member: Member, request: AskBlob) -> MemoryFile | tuple[str, BlobAt] | None:
-        """The file, or the address at which the node has answered and its answer; None: the node is gone."""
+    def _request(
+        self, member: Member, request: AskBlob, over: Connection | None = None
+    ) -> MemoryFile | tuple[str, BlobAt] | None:
+        """The file, or the address at which the node has answered and its answer; None: the node is gone, or
+        `over` was aborted."""
         with ExitStack() as stack, suppress(Unreachable, PeerError):
             link, listener = stack.enter_context(closing(self._dial(member.destination))), None
             with suppress(OSError):  # Without the socket, the value arrives as from another host.
                 listener = stack.enter_context(handover.listen(link.me)) if IS_LINUX else None
             received_at = send_at = time.monotonic()
-            while (now := time.monotonic()) - received_at < _SILENT_S:
+            while (now := time.monotonic()) - received_at < _SILENT_S and not (over and over.is_aborted):
                 if now >= send_at:
                     link.send(request)
                     link.send(AskStatus(0))
@@ -99,13 +117,16 @@ class Fetcher:
                         return received[1]
         return None
 
-    def _receive(self, address: str, answer: BlobAt) -> bytes | MemoryFile | None:
+    def _receive(
+        self, address: str, answer: BlobAt, over: Connection, *, as_bytes: bool = False
+    ) -> bytes | MemoryFile | None:
         with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
             if answer.size_bytes:
-                file, at = _new_file(), Address(parse_address(address).host, answer.port)
+                file = MemoryBuffer() if as_bytes else _new_file()
+                at = Address(parse_address(address).host, answer.port)
                 if self._tunnel is not None:
                     at = parse_address(stack.enter_context(closing(self._tunnel.forward(str(at)))).address)
-                Connection().receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)
+                over.receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)
                 return _content(file)
         return None
 

@@ -70,7 +70,7 @@ from meshflow.session.connection.store_requests import ANSWER_S, StoreRequests
 from meshflow.session.connection.subscriptions import HostedSubscriptions, Step, Subscription
 from meshflow.session.connection.task_slot import TaskSlot
 from meshflow.session.connection.uploads import PREFIX, Uploads
-from meshflow.session.connection.waiters import RunWaiters
+from meshflow.session.connection.waiters import OnPending, RunWaiters
 from meshflow.sources import notebook
 from meshflow.system.users import current_user
 from meshflow.views.output import ChunkDecoder
@@ -219,14 +219,14 @@ class ClientLoop:
 
         self._post(add)
 
-    def wait(self, run: RunId) -> Future[RunRecord]:
+    def wait(self, run: RunId, on_pending: OnPending | None = None) -> Future[RunRecord]:
         """The record of a run, as a future that completes when the run has ended. The future may be cancelled. It
         raises NotFound if the run does not exist, or no longer exists."""
         future: Future[RunRecord] = Future()
 
         def add() -> None:
             self._needs_store = True
-            self._waiters.add(run, future)
+            self._waiters.add(run, future, on_pending)
 
         self._post(add)
         return future

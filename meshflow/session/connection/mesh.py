@@ -42,6 +42,7 @@ from meshflow.views.nodes import NodeReport, lost_members, node_reports
 from meshflow.views.replicas import missing_majority
 
 if TYPE_CHECKING:
+    from meshflow.session.connection.downloads import Fetcher
     from meshflow.session.connection.loop import ClientLoop
     from meshflow.session.connection.tunnel import Tunnel
     from meshflow.system.memory_file import MemoryFile
@@ -442,9 +443,12 @@ class Mesh:
 
     def fetch(self, run: RunId, value: Value, producer: str = "") -> "bytes | MemoryFile | None":
         """A large value, as from `Fetcher.fetch`."""
+        return self._fetcher().fetch(run, value, producer)
+
+    def _fetcher(self) -> "Fetcher":
         from meshflow.session.connection.downloads import Fetcher
 
-        return Fetcher(self._dial, self.living(), self, self._tunnel).fetch(run, value, producer)
+        return Fetcher(self._dial, self.living(), self, self._tunnel)
 
     # --- the node in use ---
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from meshflow.session.connection.loop import ClientLoop
+    from meshflow.session.connection.waiters import OnPending
 
 _MAX_COUNT = 8
 """The maximum number of shared connections. The store combines requests from several of them."""
@@ -68,12 +69,12 @@ class Connections:
                 self._loop = self.current().start_loop()
             return self._loop
 
-    def wait_in_loop(self, run: RunId) -> "Future[RunRecord] | None":
+    def wait_in_loop(self, run: RunId, on_pending: "OnPending | None" = None) -> "Future[RunRecord] | None":
         """The record of a run as soon as it has ended, for threads without their own connection. None: this thread must
         subscribe itself."""
         if IS_LINUX and self.current() is self.shared:
             with suppress(NoMesh):  # Subscriptions wait until there is a node again.
-                return self.loop().wait(run)
+                return self.loop().wait(run, on_pending)
         return None
 
     def close(self) -> None:

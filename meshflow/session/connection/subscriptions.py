@@ -185,6 +185,8 @@ class Subscription:
 
     def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node."""
+        if push.pending is not None and (waiter := self._readers.get(workflow_of(push.pending.run))) is not None:
+            waiter.receive(push, now)
         runs = [push.batch.run] if push.batch is not None else [chunk.run for chunk in push.output[:1]]
         for run in runs:
             reader = self._reader_of(workflow_of(run))

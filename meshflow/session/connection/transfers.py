@@ -91,6 +91,12 @@ class Transfers:
         """A file in memory."""
         return write_memory_file([])
 
+    def new_draft(self, size_bytes: int) -> None:
+        """A client has no store."""
+
+    def announce(self, run: RunId, key: str, size_bytes: int, producer: NodeId) -> None:
+        """A client receives nothing for the store."""
+
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Then) -> None:
         """A client fetches nothing for others."""
         then(None)

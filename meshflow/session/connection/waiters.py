@@ -12,12 +12,12 @@ Invariants:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from meshflow.ids import RunId
-from meshflow.protocol.client_messages import Watch, Watched
+from meshflow.ids import RunId, workflow_of
+from meshflow.protocol.client_messages import PendingResult, Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord, StopAsked
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
@@ -56,12 +56,16 @@ _RETRY_S = 0.5
 _PAUSE_S = 50e-6
 """The pause between two checks of all runs, per waiting run, in seconds. So the checks take little CPU time."""
 
+OnPending = Callable[[PendingResult], None]
+"""Is told of the large results that the store is saving for a run. Must not block."""
+
 
 class Waiter:
     """Waits for the end of one workflow run."""
 
-    def __init__(self, run: RunId) -> None:
+    def __init__(self, run: RunId, on_pending: OnPending | None = None) -> None:
         self.run = run
+        self._on_pending = on_pending
         self.quiet_s = QUIET_S
         """If no updates of the log arrive for this time, the log is read from the store."""
         self.is_gone = False
@@ -106,7 +110,9 @@ class Waiter:
         return self._read_at
 
     def receive(self, push: Watched, now: float) -> None:
-        """Process a push from a node. Everything except the workflow run's own log is ignored."""
+        """Process a push from a node. The logs of dag runs and the output of tasks are ignored."""
+        if push.pending is not None and self._on_pending is not None:
+            self._on_pending(push.pending)
         batch = push.batch
         if batch is None or batch.run != self.run:
             return
@@ -163,7 +169,7 @@ class RunWaiters:
 
     def __init__(self, store: "StoreRequests") -> None:
         self._store = store
-        self._waiting: dict[RunId, tuple[Waiter, list[Future[RunRecord]]]] = {}
+        self._waiting: dict[RunId, tuple[Waiter, dict[Future[RunRecord], OnPending | None]]] = {}
         self._check_at = 0.0
         """The time of the next check of the runs, unless a request to the store is open."""
         self._is_requesting = False
@@ -176,14 +182,17 @@ class RunWaiters:
         """Whether there are no waiting futures."""
         return not self._waiting
 
-    def add(self, run: RunId, future: "Future[RunRecord]") -> None:
+    def add(self, run: RunId, future: "Future[RunRecord]", on_pending: OnPending | None = None) -> None:
         """Complete `future` with the record of the run once it has ended, or with NotFound. The future may be
         cancelled."""
-        self._waiting.setdefault(run, (Waiter(run), []))[1].append(future)
+        self._waiting.setdefault(run, (Waiter(run), {}))[1][future] = on_pending
         self._check_at = 0.0
 
     def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node."""
+        if push.pending is not None and (found := self._waiting.get(workflow_of(push.pending.run))):
+            for on_pending in filter(None, found[1].values()):
+                on_pending(push.pending)
         if push.batch is not None and (found := self._waiting.get(push.batch.run)):
             found[0].receive(push, now)
             self._settle([found[0]])

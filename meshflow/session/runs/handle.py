@@ -7,7 +7,7 @@ import time
 import warnings
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack
 
@@ -27,7 +27,7 @@ from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription, Subscription
-from meshflow.session.connection.waiters import Waiter
+from meshflow.session.connection.waiters import OnPending, Waiter
 from meshflow.session.runs.data import fetcher
 from meshflow.session.runs.results import RunFailed, find_result, raise_with_error, result_task, save_requester
 from meshflow.session.runs.unserved_queues import QueueMonitor
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from meshflow.core.reasons import Reason
     from meshflow.core.retry.retry import Rerun
     from meshflow.models.datastore import DataStoreDocument
-    from meshflow.session.runs.results import RunFile
+    from meshflow.session.runs.results import Prefetched, RunFile
     from meshflow.session.runs.session import Session
     from meshflow.views.rows import Row
 
@@ -211,10 +211,13 @@ class RunHandle:
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
-        timeout_s = wait_s(timeout, timeout_s)
-        monitor, ended = QueueMonitor(self._client.mesh, self.id), self._client.connections.wait_in_loop(self.id)
+        return self._wait(wait_s(timeout, timeout_s))
+
+    def _wait(self, timeout_s: float | None, on_pending: OnPending | None = None) -> State:
+        monitor = QueueMonitor(self._client.mesh, self.id)
+        ended = self._client.connections.wait_in_loop(self.id, on_pending)
         if ended is None:
-            waiter = Waiter(self.id)
+            waiter = Waiter(self.id, on_pending)
             subscription = Subscription(self._client.connections.dedicated(), self.id, [waiter], with_tasks=False)
             monitor.wait(lambda seconds: deque(subscription.until_done(seconds), 0), timeout_s)
             self._record = waiter.record
@@ -334,18 +337,32 @@ class RunHandle:
             NotFound: no such task has a result (yet), or it was removed with the run.
             Ambiguous: several dag runs have one; the text names them.
         """
+        from meshflow.session.runs.prefetch import Prefetch
+
+        with closing(Prefetch(self, task, dag)) as prefetch:
+            if task is None or timeout is not None:
+                self._wait(wait_s(timeout, None), prefetch.add)
+            return self._load_result(task, dag, prefetch.take)
+
+    def _load_result(self, task: str | None, dag: str | None, prefetched: "Prefetched") -> Any:
         from meshflow.models.task_data import append_instance_result, empty_map_result, value_of
         from meshflow.packing.datasets import load_data
 
-        if task is None or timeout is not None:
-            self.wait(timeout)
         if task is None and dag is None and (small := self._small_result()) is not None:
             return value_of(load_data(small))
         view, mesh = self.view(), self._client.mesh
         try:
             if task is None:
                 dag, task = result_task(view, dag)
-            found = find_result(self._client.ask, view, task, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
+            found = find_result(
+                self._client.ask,
+                view,
+                task,
+                dag,
+                request_save=save_requester(mesh),
+                fetch=mesh.fetch,
+                prefetched=prefetched,
+            )
         except (RunFailed, NotFound) as failure:
             raise_with_error(failure, self._client.ask, view, task, dag)
         if not isinstance(found, list):

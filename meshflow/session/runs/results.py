@@ -34,8 +34,11 @@ Pickle: TypeAlias = "bytes | MemoryFile"
 Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"
 """`Mesh.fetch`, for results that are too large for a message."""
 
-_FETCHED_BYTES = 60 * 1024 * 1024
+FETCHED_BYTES = 60 * 1024 * 1024
 """Smaller results are read in a message, which needs no descriptor and no further port."""
+
+Prefetched: TypeAlias = "Callable[[RunId, str], Pickle | None]"
+"""`Prefetch.take`, for results whose download has begun before the end of the run."""
 
 RequestSave = Callable[[RunId, Value], None]
 """Asks the node that holds a value of the dag run to save it in the store."""
@@ -123,6 +126,7 @@ def find_result(
     *,
     request_save: RequestSave | None = None,
     fetch: "Fetch | None" = None,
+    prefetched: "Prefetched | None" = None,
 ) -> "Pickle | list[Pickle]":
     """The pickled result of the task with this name in the dag run `dag`; None: the only dag run in which the task has
     ended. For a mapped task, this is a list of the results of its instances, in order.
@@ -149,7 +153,7 @@ def find_result(
     instances = tasks[place].instances
     if instances is None:
         ended = _read_ends(ask, run, {place: tasks[place].log_attempt})[place]
-        return pickle_of(ask, run, ended, f"task {task!r} of {where}", request_save, fetch)
+        return pickle_of(ask, run, ended, f"task {task!r} of {where}", request_save, fetch, prefetched)
     open_count = sum(1 for each in instances if not tasks[each].state.is_final)
     if open_count:
         raise NotFound(
@@ -157,7 +161,7 @@ def find_result(
         )
     ends = _read_ends(ask, run, {each: tasks[each].log_attempt for each in instances})
     return [
-        pickle_of(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", request_save, fetch)
+        pickle_of(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", request_save, fetch, prefetched)
         for each in instances
     ]
 
@@ -217,7 +221,13 @@ def _no_result_text(what: str, state: State, why: str) -> str:
 
 
 def pickle_of(
-    ask: Ask, run: RunId, ended: AttemptRow, what: str, request_save: RequestSave | None, fetch: "Fetch | None"
+    ask: Ask,
+    run: RunId,
+    ended: AttemptRow,
+    what: str,
+    request_save: RequestSave | None,
+    fetch: "Fetch | None",
+    prefetched: "Prefetched | None" = None,
 ) -> Pickle:
     """The pickled result in the end of a task, which is called `what` in errors.
 
@@ -229,11 +239,13 @@ def pickle_of(
         raise NotFound(_no_result_text(what, ended.state, ended.outcome.summary))
     if not value.blob:
         return value.inline
+    if prefetched is not None and (data := prefetched(run, value.blob)) is not None:
+        return data
     if fetch is None and value.size_bytes > MAX_WHOLE_BYTES:
         raise NotFound(f"the result of {what} has {value.size_bytes} bytes, too many to show; get it in a program")
     data = (
         fetch(run, value, ended.node)
-        if fetch and value.size_bytes > _FETCHED_BYTES
+        if fetch and value.size_bytes > FETCHED_BYTES
         else _read(ask, run, value, request_save)
     )
     if data is None:
