@@ -15,6 +15,7 @@ QUESTIONS = (
     "first_minute",
     "mesh_growth",
     "history",
+    "in_task",
     "budget",
     "redis",
     "peers",

@@ -54,6 +54,9 @@ _IGNORED_PACKAGES = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys
 
 _IMPORTLIB: Any = importlib._bootstrap
 
+_Import = tuple[str | None, str, int]
+"""An import statement: the module that contains it (None: unknown), the imported name, and the number of its dots."""
+
 
 class _Unbound(staticmethod):  # type: ignore[type-arg]
     """Stands for a built-in function: it does not become a method in a class, and is pickled by its name."""
@@ -99,10 +102,15 @@ class Observer:
         """The code and the inputs of the running task."""
         self._is_staged = False
         self._run = ""
-        self.versions = Versions()
+        self.versions = Versions(of_imported=True)
         """Those of the current run."""
         self._packages: dict[str, None] = {}
         """The installed packages that the running task has imported."""
+        self._library_imports: set[_Import] = set()
+        """The imports of installed modules that add nothing to any record. pandas imports inside its functions, so
+        these imports are executed thousands of times."""
+        self._task_imports: set[_Import] = set()
+        """The imports that add nothing more to the record of the running task."""
         self._path = b""
         """The PATH with which it has begun."""
         self._variables: dict[bytes, bytes] = {}
@@ -181,7 +189,7 @@ class Observer:
     def enter_run(self, run: str) -> None:
         """The next tasks belong to this run. A warm process serves several."""
         if run != self._run:
-            self._run, self.versions = run, Versions()
+            self._run, self.versions = run, Versions(of_imported=True)
             if self._modules is not None and self._modules.has_dependencies:
                 self._modules.clear_outdated_caches(CodeVersion.active())
 
@@ -277,6 +285,7 @@ class Observer:
         known = {} if self._code is _NO_CODE else self._code.packages
         known |= self._packages | known
         self._packages = {}
+        self._task_imports.clear()
         return known
 
     def forget_imports(self) -> None:
@@ -382,6 +391,7 @@ class Observer:
     def _tracker(self) -> ModuleTracker:
         if self._modules is None or self._modules.active is not importer.active:
             self._modules = ModuleTracker()
+            self._library_imports.clear()  # The new snapshot may have a module with the name of an installed one.
         return self._modules
 
     @property
@@ -473,9 +483,17 @@ class Observer:
         return update_wrapper(call, original)
 
     def _wrap_import(self, original: Callable[..., Any]) -> Any:
+        library_imports, task_imports = self._library_imports, self._task_imports
+
         def call(name: str, globals: Any = None, locals: Any = None, fromlist: Any = None, level: int = 0) -> object:
             recording = self._recording
-            if recording is None or (not level and name.partition(".")[0] in _IGNORED_PACKAGES):
+            statement = globals.get("__name__") if type(globals) is dict else None, name, level
+            if (
+                statement in library_imports
+                or recording is None
+                or statement in task_imports
+                or (not level and name.partition(".")[0] in _IGNORED_PACKAGES)
+            ):
                 count = -1
             else:
                 count, module_count = len(recording.events), len(sys.modules)
@@ -487,7 +505,7 @@ class Observer:
             finally:
                 if count >= 0:
                     package = (globals or {}).get("__package__") if level else ""
-                    self._handle(self._on_import, ("." * level + name, package, fromlist, count, module_count))
+                    self._handle(self._on_import, (statement, package, fromlist, count, module_count))
 
         return update_wrapper(call, original)
 
@@ -501,7 +519,7 @@ class Observer:
                 raise
             finally:
                 if self._recording is not None:
-                    self._handle(self._on_import, ("." * level + name, package, None, count, module_count))
+                    self._handle(self._on_import, ((None, name, level), package, None, count, module_count))
 
         return update_wrapper(call, original)
 
@@ -511,24 +529,24 @@ class Observer:
         self,
         recording: Recording,
         frame: FrameType | None,
-        name: str,
+        statement: _Import,
         package: str | None,
         names: Any,
         count: int,
         module_count: int,
     ) -> None:
-        with suppress(ImportError):
-            name = importlib.util.resolve_name(name, package)
+        _, name, level = statement
+        if level:
+            name = "." * level + name
+            with suppress(ImportError):
+                name = importlib.util.resolve_name(name, package)
         tracker, (top, *inner) = self._tracker(), name.split(".")
         if (
             top in sys.modules
             and not tracker.is_own(top)
             and (top in sys.stdlib_module_names or file_of(sys.modules[top]))
         ):
-            if top not in sys.stdlib_module_names and top not in self._packages:
-                caller = frames.importing_frame(frame)
-                if not frames.is_library(caller) or frames.module_of(caller).startswith(_UNPICKLERS):
-                    self._packages[top] = None
+            self._on_installed_import(frame, statement, top)
             return
         caller = frames.importing_frame(frame)
         is_reference = frames.module_of(caller).startswith(_PICKLERS)
@@ -544,6 +562,23 @@ class Observer:
             self._record_module_paths(name)
         if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
             tracker.watch_new()
+
+    def _on_installed_import(self, frame: FrameType | None, statement: _Import, package: str) -> None:
+        """Only the imports of the user's code, and those for unpickling, make a package's version a dependency."""
+        source, _, level = statement
+        is_unambiguous = source is not None or not level
+        if package in sys.stdlib_module_names:
+            if is_unambiguous:
+                self._library_imports.add(statement)
+            return
+        caller = frames.importing_frame(frame)
+        module = frames.module_of(caller)
+        if not frames.is_library(caller) or module.startswith(_UNPICKLERS):
+            self._packages[package] = None
+        elif module == source:
+            self._library_imports.add(statement)
+        if package in self._packages and is_unambiguous:
+            self._task_imports.add(statement)
 
     def _on_find_spec(self, _: Recording, frame: FrameType | None, name: str) -> None:
         if not frames.is_library(frame):

@@ -25,10 +25,11 @@ _HEAD_BYTES = 128 * 1024
 
 
 class Versions:
-    """Looks at each package and program once."""
+    """Looks at each package and program once. `of_imported`: this process runs the tasks, so a package that is already
+    imported keeps its version."""
 
-    def __init__(self) -> None:
-        self._state = cache(_state)
+    def __init__(self, *, of_imported: bool = False) -> None:
+        self._state = cache(_state_in_process if of_imported else _state)
         self.of_command = lru_cache(maxsize=64)(self._of_command)
 
     def of(self, names: Iterable[str], detail: str = "") -> list[Dependency]:
@@ -61,6 +62,16 @@ class Versions:
         versions = (each for each in recorded if each.kind is Kind.PACKAGE and each.state)
         found = {each: _change(each, now.state) for each in versions for now in self.of([each.name], each.detail)}
         return {each: text for each, text in found.items() if text}
+
+
+@cache
+def imported_version(package: str) -> str:
+    """The version of a package that this process has imported."""
+    return version_of(package, sys.path)
+
+
+def _state_in_process(name: str, detail: str, node_path: str) -> str:
+    return imported_version(name) if not detail and name in sys.modules else _state(name, detail, node_path)
 
 
 def _state(name: str, detail: str, node_path: str) -> str:

@@ -88,8 +88,10 @@ class _Category(type):
 
 
 def _watch_filters(module: Any) -> None:
+    running_imports = sys.modules["_frozen_importlib"]._module_locks
+
     def on_add(*_: object, append: bool) -> None:
-        if is_import():
+        if running_imports and is_import():  # pandas adds filters all the time, and `is_import` walks the stack.
             created = module.filters[-1 if append else 0]
             _import_filters[id(created)] = created
 

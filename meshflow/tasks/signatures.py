@@ -82,6 +82,8 @@ def positional_names(function: Callable[..., object]) -> list[str]:
 
 def injected_names(function: Callable[..., object]) -> list[str]:
     """The parameters of the function that get their values where the task runs."""
+    if type(function) is FunctionType and not (function.__code__.co_kwonlyargcount or vars(function)):
+        return []  # Without attributes such as `__wrapped__`, the code has the whole signature.
     parameters = _signature(function).parameters
     return [
         name for name in _INJECTED if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY

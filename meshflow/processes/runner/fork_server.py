@@ -40,6 +40,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
+from meshflow.dependencies.versions import imported_version
 from meshflow.ids import RunId
 from meshflow.interpreter import process_environment
 from meshflow.packing import bundles
@@ -53,7 +54,6 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.profile import Interpreter
 from meshflow.protocol.structs import msgspec
-from meshflow.sources.distributions import version_of
 from meshflow.system import out_of_memory, process_tree
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.move import release_unused
@@ -154,7 +154,8 @@ def _import(imports: Imports, control: socket.socket) -> None:
                     report("left out", reason)
             stamps = preloader.finish()
             for name in {name.partition(".")[0] for name in imports.modules} - sys.stdlib_module_names:
-                version_of(name, sys.path)  # Each task process would have to look for it.
+                if name in sys.modules:
+                    imported_version(name)  # Each task process would have to look for it.
         report("ready", *stamps)
     except (preload.ImportRefused, OSError, ValueError) as problem:
         with suppress(OSError):  # The node is gone.

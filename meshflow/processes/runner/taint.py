@@ -24,7 +24,7 @@ from functools import partial
 from types import FrameType, ModuleType
 from typing import Any
 
-from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.import_hooks import once_imported, when_imported
 from meshflow.interpreter.wrapping import wrap
 from meshflow.models import coroutines
 from meshflow.pickling import pickler
@@ -77,11 +77,14 @@ def _note_call() -> None:
 def _is_by_task() -> bool:
     """Whether the caller was called by a task, and not by a module that is being imported."""
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != _IMPORTING:
-        if frame.f_globals.get("__name__") == _RUNNER:
+    while frame is not None:
+        module = frame.f_globals.get("__name__")  # Each use of `f_code` would call the audit hook.
+        if module == _RUNNER:
             return True
+        if module == "importlib._bootstrap" and frame.f_code.co_name == _IMPORTING:
+            return False
         frame = frame.f_back
-    return frame is None and threading.current_thread() is not threading.main_thread()
+    return threading.current_thread() is not threading.main_thread()
 
 
 def _patch_asyncio(asyncio: Any) -> None:
@@ -113,11 +116,18 @@ def _patch_asyncio(asyncio: Any) -> None:
     wrap(asyncio, "BaseEventLoop.close", before=note)
 
 
+def _patch_psutil(psutil: Any) -> None:
+    """psutil has its own compiled setters."""
+    for name in ("nice", "cpu_affinity", "rlimit"):
+        wrap(psutil, f"Process.{name}", before=_note_call)
+
+
 def watch() -> None:
     """From now on, note changes of settings, and of values that take long to check."""
     settings.install_task_hooks(_is_by_task)
     pickler.reuse_classes()
     when_imported("asyncio", _patch_asyncio)
+    once_imported("psutil", _patch_psutil)
     for module, names in _SETTERS.items():
         for name in names:
             wrap(module, name, before=_note_call)
@@ -203,7 +213,6 @@ def _close_figures() -> bool:
 
 
 _MODULE_CHECKS: dict[str, Callable[[], object]] = {
-    "psutil": _note_call,
     "matplotlib._pylab_helpers": _close_figures,
 }
 """The checks for state that can only change after this module was imported. Some of them undo the change, and then

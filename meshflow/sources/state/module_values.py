@@ -164,7 +164,8 @@ def apply_pending() -> None:
             name = next(iter(_pending))
             if (module := sys.modules.get(name)) is not None:
                 _apply_to(module)
-                random_streams.register_generators(name, [*vars(module).values()])
+                variables = [value for key, value in vars(module).items() if key != "__builtins__"]
+                random_streams.register_generators(name, variables)
                 _share_units(module)
                 if name in _by_module:
                     settings.reapply()

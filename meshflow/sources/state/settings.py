@@ -88,7 +88,8 @@ def _write(name: str, values: Values) -> None:
 
 
 def _restore(name: str, values: Values) -> None:
-    _write(name, _differences(_read(name), values))
+    if changed := _differences(_read(name), values):
+        _write(name, changed)
 
 
 # --- where code is sent ---

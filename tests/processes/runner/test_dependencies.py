@@ -28,6 +28,22 @@ def test_a_task_that_uses_nothing_has_no_record(single: SupervisorBench) -> None
     assert single.run(lambda *_: None).dependencies == b""
 
 
+def test_a_package_counts_for_each_task_that_imports_it_whoever_has_imported_it_before(single: SupervisorBench) -> None:
+    def through_library():
+        import networkx
+
+        networkx.to_numpy_array(networkx.path_graph(2))  # Imports NumPy inside the function.
+
+    def directly():
+        for _ in range(2):
+            import numpy  # noqa: F401
+
+    pytest.importorskip("numpy")
+    works = [through_library, directly, lambda: directly()]
+    packages = [[each.name for each in recorded(single, work) if each.kind is Kind.PACKAGE] for work in works]
+    assert packages == [["networkx"], ["numpy"], ["numpy"]]
+
+
 @pytest.mark.parametrize(
     ("command", "expected"),
     [

@@ -49,6 +49,7 @@ def changes() -> dict[str, Callable[[], object]]:
 
     return {
         "niceness": lambda: os.nice(1),
+        "niceness through psutil": lambda: __import__("psutil").Process().nice(os.getpriority(os.PRIO_PROCESS, 0) + 1),
         "limits": limit,
         "signals": ignore,
         "a thread": watch,
