@@ -17,6 +17,7 @@ from meshflow.processes.supervisor.pool import Pool
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.system.error_analysis import classify_error
+from meshflow.system.usage import ProcessClock
 
 _TRANSIENT = (
     errno.EMFILE,
@@ -37,7 +38,9 @@ needs no more while a node is slow to answer."""
 
 _SECOND_PROCESS_S, _SHORT_S = 0.15, 0.03
 """A process with large packages costs as much as several short tasks. So while the tasks of a run are short, it gets a
-second one only after this time."""
+second one only after this time. Waiting for a CPU does not count, because a second process would wait too."""
+
+_MIN_CHECK_S = 0.005
 
 
 class Allocator:
@@ -111,7 +114,7 @@ class Allocator:
             return
         if not self.waiting and len(self.busy) < self._slots:
             longest = max(self.busy.values(), key=lambda each: len(each.assignments), default=None)
-            if longest is not None and len(longest.assignments) > 1 and self._loop.time() >= longest.alone_until:
+            if longest is not None and len(longest.assignments) > 1 and not longest.is_alone:
                 self.recall(longest)
         while self.waiting:
             assignment, process = self.waiting[0], None
@@ -147,19 +150,22 @@ class Allocator:
         ):
             return None
         (process,) = own
-        if not process.alone_until:
-            process.alone_until = self._loop.time() + _SECOND_PROCESS_S
-            process.timers.append(self._loop.call_later(_SHORT_S, self._check_delay, process))
-        return process if self._loop.time() < process.alone_until else None
+        if process.is_alone is None:
+            now, process.is_alone = self._loop.time(), True
+            clock = ProcessClock(self._pool.process_id(process), now)
+            process.timers.append(self._loop.call_later(_SHORT_S, self._check_delay, process, clock, now))
+        return process if process.is_alone else None
 
-    def _check_delay(self, process: TaskProcess) -> None:
-        """End the patience if its time is over, or if the running task is not short."""
+    def _check_delay(self, process: TaskProcess, clock: ProcessClock, since: float) -> None:
+        """Allow a second process if the first has worked for long enough, or if its running task is not short."""
         now = self._loop.time()
-        until = min(process.alone_until, (process.head.started_at if process.head else now) + _SHORT_S)
-        if now < until:
-            process.timers.append(self._loop.call_at(until, self._check_delay, process))
+        worked_s = clock.passed_s(now)
+        task_s = (now - process.head.started_at) * worked_s / (now - since) if process.head else 0.0
+        if (rest_s := min(_SECOND_PROCESS_S - worked_s, _SHORT_S - task_s)) > 0:
+            pause_s = max(rest_s, _MIN_CHECK_S)
+            process.timers.append(self._loop.call_later(pause_s, self._check_delay, process, clock, since))
         else:
-            process.alone_until = -math.inf
+            process.is_alone = False
             self.place()
 
     def _next_process(self, assignment: Assignment) -> TaskProcess | None:

@@ -133,8 +133,8 @@ class TaskProcess:
         not worth replacing."""
         self.stamps: dict[str, int] = {}
         """For a process of warm runs: the state of files from which it has imported."""
-        self.alone_until = 0.0
-        """The time until which its run gets no second process; 0: it has not needed one yet."""
+        self.is_alone: bool | None = None
+        """Whether its run gets no second process for now; None: the run has not needed one yet."""
         self.idle_since = 0.0
         self.idle_until = 0.0
         """The time at which the process ends, if it gets no task before."""

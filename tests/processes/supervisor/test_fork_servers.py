@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -117,6 +118,18 @@ def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_ben
         assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
     attempts = [bench.start(meeting(mode), profile=profile, run=OTHER_RUN) for mode in (os.O_RDONLY, os.O_WRONLY)]
     assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2
+
+
+def test_waiting_for_a_cpu_is_no_reason_for_a_second_process(make_bench, monkeypatch):
+    def probe(data, *_):
+        time.sleep(0.2)
+        data["pid"] = os.getpid()
+
+    monkeypatch.setattr(allocation.ProcessClock, "passed_s", lambda *_: 0.0)
+    bench = make_bench()
+    bench.supervisor.resize(2)
+    attempts = [bench.start(probe, profile=with_module("yaml")) for _ in range(2)]
+    assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
 
 
 @pytest.mark.parametrize("profile", [Profile(), with_module("yaml")], ids=["plain", "with a package"])
