@@ -98,19 +98,23 @@ def _normal(name: str) -> str:
 
 def software_for(needed: Iterable[str], possible: Iterable[str]) -> Software:
     """What work needs that imports modules with these names (see `Role`). Only those of installed packages count."""
-    here = installed()
-    packages = {PYTHON_PACKAGE: Package(PYTHON_PACKAGE, PYTHON, Role.INDIRECT)}
     roles = {name.partition(".")[0]: Role.POSSIBLE for name in possible}
     roles |= {name.partition(".")[0]: Role.NEEDED for name in needed}
-    for module, role in sorted(roles.items(), key=lambda each: each[::-1]):
-        is_shadowed = user_code.is_own(sys.modules.get(module))
-        if module in here.modules and not is_shadowed and module not in _OWN and module not in sys.stdlib_module_names:
+    unshadowed = [(role, module) for module, role in roles.items() if not user_code.is_own(sys.modules.get(module))]
+    return _software(tuple(sorted(unshadowed)), installed(), sys.executable)
+
+
+@lru_cache(maxsize=16)
+def _software(modules: tuple[tuple[Role, str], ...], here: Installed, python: str) -> Software:
+    packages = {PYTHON_PACKAGE: Package(PYTHON_PACKAGE, PYTHON, Role.INDIRECT)}
+    for role, module in modules:
+        if module in here.modules and module not in _OWN and module not in sys.stdlib_module_names:
             for name in _distributions_of(module, here) or [module]:
                 packages.setdefault(name, Package(name, here.versions.get(name, ""), role, module))
     for name in _with_requirements([*packages], here):
         if name not in _OWN and here.versions.get(name):
             packages.setdefault(name, Package(name, here.versions[name], Role.INDIRECT))
-    return Software(tuple(packages.values()), sys.executable, tuple(package_folders()), here.digest)
+    return Software(tuple(packages.values()), python, tuple(folder for folder, _ in here.stamps), here.digest)
 
 
 def files_of(distributions: Iterable[str]) -> dict[str, str]:

@@ -222,15 +222,22 @@ def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[
     """The user's files to which imports of these names lead, and whether each has been imported."""
     if snapshot is None:
         return
-    packages: dict[str, list[str]] = {}
-    for inside in snapshot.paths:
-        if inside.endswith(".py"):
-            packages.setdefault(inside.split("/")[1].removesuffix(".py"), []).append(inside)
+    packages = dict(_by_package(tuple(snapshot.paths)))
     for name in names:
         for inside in packages.pop(name.partition(".")[0], ()):
             source = user_code.outline_of(snapshot.paths[inside])
             names += source.imported()
             yield source, module_at(inside) in sys.modules
+
+
+@lru_cache(maxsize=1)
+def _by_package(paths: tuple[str, ...]) -> Mapping[str, list[str]]:
+    """The Python files among the paths of a snapshot, by top-level module."""
+    packages: dict[str, list[str]] = {}
+    for inside in paths:
+        if inside.endswith(".py"):
+            packages.setdefault(inside.split("/")[1].removesuffix(".py"), []).append(inside)
+    return packages
 
 
 def _is_always_installed(name: str) -> bool:

@@ -5,10 +5,12 @@ from itertools import islice
 from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError
-from meshflow.models.wiring import Handle, Wiring, map_leaves
+from meshflow.models.wiring import Handle, ValueOf, Wiring, map_leaves
 from meshflow.pickling.pickler import dump_parts
 from meshflow.pickling.run_data import MIN_BYTES
 from meshflow.tasks.mapping import MAX_ROWS, as_list
+
+_ALWAYS_SENDABLE = (int, float, bool, str, type(None), ValueOf)
 
 
 def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> tuple[list[Any], dict[str, None]]:
@@ -35,7 +37,8 @@ def wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: 
     """An argument in which handles were replaced by placeholders. It was checked that it can be sent."""
     try:
         wired = map_leaves(value, wire)
-        dump_parts(wired, MIN_BYTES)
+        if type(wired) not in _ALWAYS_SENDABLE:
+            dump_parts(wired, MIN_BYTES)
     except RecursionError:
         raise UsageError(f"argument {parameter!r} of task {task!r} is nested too deep, or contains itself") from None
     except PickleFailed as exc:

@@ -8,9 +8,9 @@ import ast
 import dis
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from itertools import pairwise
-from types import FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from meshflow.interpreter import byte_code, user_code
@@ -85,12 +85,20 @@ def _used_by(function: FunctionType) -> Iterator[object]:
     names = [name for code in byte_code.nested(function.__code__) for name in code.co_names]
     for table, name in user_code.used_globals(function):
         value = table[name]
+        if table is function.__globals__ and name not in _loaded_globals(function.__code__):
+            continue  # Only an attribute has this name, as in `science.fit()` beside a task `fit`.
         if _examples_of(value) is None or _may_be_called(value, name, function):
             yield value
         else:
             yield vars(value).get("function")
     for module in filter(user_code.is_own, filter(None, map(sys.modules.get, names))):  # It is imported inside.
         yield from map(vars(module).get, names)
+
+
+@lru_cache(maxsize=1024)
+def _loaded_globals(code: CodeType) -> frozenset[str]:
+    instructions = (each for inner in byte_code.nested(code) for each in dis.get_instructions(inner))
+    return frozenset(each.argval for each in instructions if each.opname in ("LOAD_GLOBAL", "LOAD_NAME"))
 
 
 def _may_be_called(value: object, name: str, function: FunctionType) -> bool:

@@ -39,6 +39,7 @@ def callees_of(function, *arguments):
         (lambda: Model().train(), ["gpu"]),
         (with_options, ["gpu", "big"]),
         (lambda: (fit.function(), fit.name), []),
+        (lambda model=None: model.fit(), []),
         (lambda: ShellTask("own", "true").run(), []),
     ],
 )

@@ -23,6 +23,9 @@ from meshflow.protocol.requests import SetFields, UpdateRun
 _MANY = 64
 """If at least this number of attempts is running, acknowledgements may be collected (`receipts.py`)."""
 
+_FIRST_GATHERS = 4
+"""The first entries of a run are collected this many times longer, so that a small analysis needs only one append."""
+
 _FREED_BYTES = 4 * 1024 * 1024
 """Entries are not collected if nodes can delete this much once the log has them."""
 
@@ -52,9 +55,9 @@ class DagWriter:
         """Whether the last `flush` has left the entries to a later one."""
         self._wall_offset_s = 0.0
 
-    def gather(self, now: float) -> None:
+    def gather(self, now: float, *, is_first: bool = False) -> None:
         """Collect entries for a while, because an append for each of many short tasks costs more than the tasks."""
-        self._gather_until = now + self._settings.gather_s
+        self._gather_until = now + self._settings.gather_s * (_FIRST_GATHERS if is_first else 1)
 
     def flush(self, now: float, wall_at: float, *, is_last: bool = False) -> list[Effect]:
         """End the run if it is complete, and send the next batch. `is_last`: if the run completes, the document of the

@@ -97,7 +97,7 @@ class DagOwner:
     def begin(self, members: Sequence[NodeId], is_takeover: bool, now: float) -> list[Effect]:
         """Continue the run from the state of the fold. `members` are alive."""
         if self._record.owner == self.log.me:  # No entry is urgent, so a short run writes everything at once.
-            self.writer.gather(now)
+            self.writer.gather(now, is_first=True)
         for task, (attempt, epoch, node) in self.fold.started_on.items():
             self.active.put(Attempt(self.run, task, attempt, epoch), node, now)
         effects = self._takeover.begin(members, self._settings.adopt_s, now) if is_takeover else []
