@@ -6,17 +6,10 @@ from importlib import import_module
 from benchmarks.measure import answer
 
 QUESTIONS = (
-    "workflow_simple",
-    "workflow_chain",
-    "workflow_fan",
-    "dag_throughput",
-    "takeover",
-    "node_start",
     "first_minute",
     "mesh_growth",
     "history",
     "in_task",
-    "budget",
     "redis",
     "peers",
 )
@@ -25,14 +18,11 @@ LONG_QUESTIONS = (
     "calls",
     "four_hosts",
     "half_broken",
-    "huge_results",
     "hundred_nodes",
     "lost_hosts",
     "served_folders",
     "durable_loop",
     "shared_limit",
-    "membership",
-    "membership_sizes",
     "million",
     "page",
     "real_work",

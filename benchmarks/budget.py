@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from benchmarks.measure import ROOT, Figure, Report
+from benchmarks.measure import ROOT, Figure, Report, show
 from benchmarks.mesh import PLANS, WORKFLOWS, run_once
 from benchmarks.peer.calling import same
 from meshflow.client.client import Client
@@ -182,3 +182,7 @@ def _threads_of(pid: int) -> list[Path]:
     with suppress(OSError):  # It has just ended.
         return list(Path(f"/proc/{pid}/task").iterdir())
     return []
+
+
+if __name__ == "__main__":
+    show(measure())

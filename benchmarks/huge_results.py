@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.measure import Figure, Report, answer
+from benchmarks.measure import Figure, Report, show
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
@@ -138,7 +138,7 @@ def main() -> None:
     parser.add_argument("--kinds", nargs="*", default=("numpy",), choices=KINDS)
     parser.add_argument("--ways", nargs="*", default=tuple(WAYS), choices=tuple(WAYS))
     given = parser.parse_args()
-    answer("huge_results", lambda: measure(given.gb, given.kinds, given.ways))
+    show(measure(given.gb, given.kinds, given.ways))
 
 
 if __name__ == "__main__":

@@ -13,13 +13,11 @@ import gc
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from benchmarks.measure import RESULTS, ROOT, Figure, Report, answer, percentile
-from benchmarks.plot import Panel, draw
+from benchmarks.measure import Figure, Report, answer, percentile
 from meshflow.testing.sim.membership import Setup
 from meshflow.testing.sim.steady import Load, Outcome, SteadyMesh
 
 SIZES = (100, 300, 1000, 3000, 10_000)
-PLOT = RESULTS / "scheduling_sizes.svg"
 ROUND_TRIP_S = 0.004
 """The longest of the simulated network."""
 
@@ -59,8 +57,6 @@ def measure(sizes: Sequence[int] = SIZES) -> Report:
     for nodes in sizes:
         rows.append(_row(nodes))
         print(rows[-1], flush=True)
-    draw(PLOT, "Handing out, simulated", _panels(rows))
-    print(f"drawn to {PLOT.relative_to(ROOT)}")
     figures = [figure for row in rows for figure in _figures(row)]
     return Report("What does a job cost as the mesh grows, and does a slot stand idle beside one?", tuple(figures))
 
@@ -102,18 +98,6 @@ def _figures(row: Row) -> list[Figure]:
         Figure(f"jobs beside which a slot was idle for over 8 ms, {size}", "%", (100 * row.late_share,)),
         Figure(f"idle beside a job, {size}", "ms, p99", (1000 * row.idle_p99_s,)),
         Figure(f"idle beside a job at most, {size}", "ms", (1000 * row.idle_longest_s,)),
-    ]
-
-
-def _panels(rows: Sequence[Row]) -> list[Panel]:
-    sizes = tuple(f"{row.nodes:,}" for row in rows)
-    idle, busy = tuple(row.idle_bytes for row in rows), tuple(row.busy_bytes for row in rows)
-    late_ms, longest_ms = tuple(1000 * row.idle_p99_s for row in rows), tuple(1000 * row.idle_longest_s for row in rows)
-    return [
-        Panel("Messages per job", sizes, {"": tuple(row.messages_per_job for row in rows)}),
-        Panel("Bytes per job", sizes, {"": tuple(row.bytes_per_job for row in rows)}),
-        Panel("Bytes per node and second", sizes, {"idle": idle, "85 % busy": busy}),
-        Panel("A slot idle beside a job (ms)", sizes, {"p99": late_ms, "longest": longest_ms}),
     ]
 
 

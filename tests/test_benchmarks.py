@@ -1,13 +1,10 @@
-"""What the benchmarks rely on: a word in a log that changes, or a wrong percentile, would be found late otherwise."""
+"""What the benchmarks rely on: an outdated table or a wrong percentile would be found late otherwise."""
 
 import json
-import logging
 import re
 import subprocess
 import sys
 import time
-from importlib import import_module
-from operator import attrgetter
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -15,63 +12,19 @@ import pytest
 from packaging.requirements import Requirement
 
 from benchmarks import real_work
-from benchmarks.measure import Figure, percentile
+from benchmarks.measure import RESULTS, Figure, percentile
 from benchmarks.peer import calling
-from benchmarks.plot import Bars, Panel, draw, draw_bars
+from benchmarks.plot import Bars, draw_bars
 from benchmarks.real.usage import memory_bytes
 from benchmarks.redis import ONE, REDIS, THREE, WORK, figures
 from benchmarks.systems import NotAvailable, in_rounds, ourselves, run
 from benchmarks.tables import CHART, DOCUMENTS, draw_calls, filled, selected, table
-from benchmarks.trace_run import WATCHED
-from benchmarks.watched import DIED, JOINED, SUSPECTED, told_in
-from meshflow.event_log import log_event
-from meshflow.protocol.events import Event, MemberDied, MemberJoined, MemberLeft, MemberSuspected
-from tests.core.builders import ANN, member
-
-ANN_NAMED = member(ANN, name="host1-7")
-
-
-@pytest.mark.parametrize(
-    ("event", "told"),
-    [
-        (MemberJoined(ANN_NAMED), (JOINED, "host1-7")),
-        (MemberSuspected(ANN_NAMED), (SUSPECTED, "host1-7")),
-        (MemberDied(ANN_NAMED), (DIED, "host1-7")),
-        (MemberLeft(ANN_NAMED), None),
-    ],
-)
-def test_benchmark_parses_events_from_node_log(
-    event: Event, told: tuple[str, str] | None, caplog: pytest.LogCaptureFixture
-) -> None:
-    with caplog.at_level(logging.INFO):
-        log_event(event)
-    assert told_in(f"12:00:00 INFO {caplog.messages[0]}") == told
-
-
-@pytest.mark.parametrize("module", WATCHED)
-def test_traced_functions_exist(module: str) -> None:
-    for path in WATCHED[module]:
-        assert callable(attrgetter(path)(import_module(module)))
 
 
 def test_a_percentile_is_one_of_the_values() -> None:
     values = [float(value) for value in range(1, 101)]
     assert [percentile(values, share) for share in (0.5, 0.99, 1.0)] == [50.0, 99.0, 100.0]
     assert percentile([3.0, 1.0, 2.0], 0.99) == 3.0
-
-
-def test_a_chart_is_an_image_with_a_line_per_series(tmp_path: Path) -> None:
-    path = tmp_path / "results" / "chart.svg"
-    panels = [
-        Panel("Costs <now>", ("1", "10"), {"": (0.0, 0.0)}),
-        Panel("p", ("1",), {"with": (1.5,), "without": (9.0,)}),
-    ]
-    draw(path, "Title", panels)
-    root = ElementTree.parse(path).getroot()
-    space = "{http://www.w3.org/2000/svg}"
-    assert len(root.findall(f".//{space}polyline")) == 3
-    texts = [text.text for text in root.iter(f"{space}text")]
-    assert {"Title", "Costs <now>", "without", "1.5"} <= set(texts)
 
 
 def test_a_chart_of_bars_is_logarithmic_and_names_every_bar(tmp_path: Path) -> None:
@@ -101,6 +54,12 @@ def test_each_table_stands_once_and_names_its_commit() -> None:
     text = "".join(path.read_text(encoding="utf-8") for path in DOCUMENTS)
     tables = re.findall(r"<!-- measured: (.*) -->", text)
     assert len(set(tables)) == len(tables) == len(re.findall(r"at commit [0-9a-f]{12} ", text))
+
+
+def test_every_saved_result_is_shown() -> None:
+    text = "".join(path.read_text(encoding="utf-8") for path in DOCUMENTS)
+    shown = {f"{name}.json" for name in re.findall(r"<!-- measured: (\w+)", text)} | {CHART.name}
+    assert {path.name for path in RESULTS.iterdir()} - shown == set()
 
 
 def test_each_document_has_tables() -> None:
